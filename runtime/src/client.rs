@@ -439,7 +439,7 @@ impl<S: Runtime> Client<S> {
         let sent = async {
             let peer = self.connected().await?;
             let target = peer.node();
-            let send = || peer.send_request(runtime.now(), priority, deadline, &request);
+            let send = |place| peer.send_request(runtime.now(), place, deadline, &request);
             let sent = peer.when_taken(priority, request.len(), send).await;
             let call = sent.map_err(|error| Error::of_submit(error, target))?;
             Ok::<_, Error>((target, call))

@@ -436,15 +436,15 @@ impl Session {
         self.submit_behind(now, priority, outgoing, 0)
     }
 
-    /// As [`submit`](Self::submit), but a message that is shorter than one of `waiting_len` bytes
-    /// leaves room for that one, in the queue and in the peer's window.
+    /// As [`submit`](Self::submit), but leaves `reserved` bytes for earlier messages, in the queue
+    /// and in the peer's window.
     #[inline]
     pub(super) fn submit_behind(
         &mut self,
         now: Time,
         priority: Priority,
         outgoing: Outgoing<'_>,
-        waiting_len: usize,
+        reserved: usize,
     ) -> Result<u64, SubmitError> {
         let (kind, id, deadline, body) = match outgoing {
             Outgoing::Message { body, deadline } => (Kind::Message, None, deadline, body),
@@ -463,10 +463,7 @@ impl Session {
             prefix_len += 8;
         }
         let cost = cost_of(prefix_len + body.len());
-        let needed = match body.len() < waiting_len {
-            true => cost + cost_of(PREFIX_BYTES_MAX + waiting_len),
-            false => cost,
-        };
+        let needed = cost + reserved;
         // The peer may never grant room for two long messages at once.
         let has_credit = self.has_credit(priority);
         let queue = &mut self.send_queues[priority.index()];
@@ -1168,6 +1165,11 @@ fn cost_of(len: usize) -> usize {
         ..=BODY_BYTES_MAX => len + HEADER_LEN,
         _ => len + len.div_ceil(BODY_BYTES_MAX) * HEADER_LEN,
     }
+}
+
+/// The most that a message with a body of `len` bytes can cost.
+pub(super) fn cost_max(len: usize) -> usize {
+    cost_of(PREFIX_BYTES_MAX + len)
 }
 
 /// Whether the receiver's host limits messages of this kind. The requester has room for a reply,

@@ -20,6 +20,7 @@ use core::net::SocketAddr;
 use core::time::Duration;
 
 use super::replies::{Queued, Reply, WaitingReplies};
+use super::session::cost_max;
 use super::{
     Config, Link, Lost, Outgoing, Output, PerClass, Priority, SEGMENT_BYTES, Session, Stall,
     SubmitError,
@@ -41,10 +42,10 @@ pub struct Traffic<W> {
     send_timeout: SendTimeout,
     /// Set for a class that has refused the last message.
     backlogs: PerClass<Option<Backlog>>,
-    /// The senders that wait for room, with the lengths of their messages.
+    /// The senders that wait for room, with the room that each needs.
     blocked: BTreeMap<WaiterKey, usize>,
-    /// How many senders have waited so far.
-    joined: u64,
+    /// The bytes that have waited so far in each class. That is the position of the next waiter.
+    joined: PerClass<u64>,
     /// The boot of the peer that was admitted last. The session is with that one.
     boot: u64,
     connections: usize,
@@ -86,6 +87,21 @@ pub enum TrafficOutput<'a, W> {
 /// The position of a sender among those that wait for room in a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaiterKey(Priority, u64);
+
+impl WaiterKey {
+    /// The class.
+    #[must_use]
+    pub fn priority(self) -> Priority {
+        self.0
+    }
+}
+
+/// A sender that has not waited comes after all waiters.
+impl From<Priority> for WaiterKey {
+    fn from(priority: Priority) -> WaiterKey {
+        WaiterKey(priority, u64::MAX)
+    }
+}
 
 /// A class is full.
 #[derive(Clone, Copy, Debug)]
@@ -131,7 +147,7 @@ impl<W> Traffic<W> {
             send_timeout: SendTimeout::default(),
             backlogs: PerClass::default(),
             blocked: BTreeMap::new(),
-            joined: 0,
+            joined: PerClass::default(),
             boot: 0,
             connections: 0,
             address: None,
@@ -149,24 +165,33 @@ impl<W> Traffic<W> {
     // Sending.
 
     /// Queues a message, and returns its number. A full class refuses at once, and starts the timer
-    /// of [`is_stuck`](Self::is_stuck).
+    /// of [`is_stuck`](Self::is_stuck). `place` is the class, or the key of a sender that waits.
     ///
     /// # Errors
     /// [`SubmitError`]: nothing was queued.
     pub fn submit(
         &mut self,
         now: Time,
-        priority: Priority,
+        place: impl Into<WaiterKey>,
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
-        let first = self.waiters_of(priority).next();
+        let place @ WaiterKey(priority, position) = place.into();
+        let (class, first) = (priority.index(), self.waiters_of(priority).next());
         let has_no_waiter = first.is_none();
         let first = first.filter(|_| !self.is_stuck(priority));
-        let waiting_len = first.map_or(0, |(_, len)| *len);
-        let submitted = (self.session).submit_behind(now, priority, outgoing, waiting_len);
-        let class = priority.index();
+        let reserved = first.map_or(0, |(first, cost)| {
+            let ahead = position.min(self.joined[class]).saturating_sub(first.1);
+            let most = (self.session.config().queue_bytes_max / 2).max(*cost);
+            usize::try_from(ahead).map_or(most, |ahead| ahead.min(most))
+        });
+        let submitted = (self.session).submit_behind(now, priority, outgoing, reserved);
         match submitted {
-            Ok(_) => self.backlogs[class] = None,
+            Ok(_) => {
+                self.backlogs[class] = None;
+                if !has_no_waiter {
+                    self.blocked.remove(&place);
+                }
+            }
             Err(SubmitError::Full) => {
                 // A stream keeps the queue full while the peer takes everything. It leaves the next
                 // room to a message that waits. With no waiter, the timer is from an earlier
@@ -184,22 +209,23 @@ impl<W> Traffic<W> {
         submitted
     }
 
-    /// A sender begins to wait for room for `len` bytes. While it is the first waiter, shorter
-    /// messages leave that room free; otherwise they would take it bit by bit. They may take any
-    /// further room, so a sender that does not ask again blocks nobody.
+    /// A sender begins to wait for room for `len` bytes. Later senders leave room for the waiters
+    /// ahead of them: for the first, or up to half the queue. They may take any further room, so a
+    /// sender that does not ask again blocks nobody.
     pub fn enqueue_waiter(&mut self, priority: Priority, len: usize) -> WaiterKey {
-        self.joined += 1;
-        let key = WaiterKey(priority, self.joined);
-        self.blocked.insert(key, len);
+        let (joined, cost) = (&mut self.joined[priority.index()], cost_max(len));
+        let key = WaiterKey(priority, *joined);
+        *joined += cost as u64;
+        self.blocked.insert(key, cost);
         key
     }
 
-    /// A sender has queued its message, or has given up. Returns whether that frees room for the
-    /// other waiters, which the owner then wakes.
+    /// A sender stops waiting. Returns whether that frees room for the other waiters, which the
+    /// owner then wakes. It does not if the sender has queued its message.
     pub fn dequeue_waiter(&mut self, key: WaiterKey) -> bool {
-        let len = self.blocked.remove(&key);
+        let was_waiting = self.blocked.remove(&key).is_some();
         let first = self.waiters_of(key.0).next();
-        first.is_some_and(|(first, its_len)| key < *first && Some(*its_len) != len)
+        was_waiting && first.is_some_and(|(first, _)| key < *first)
     }
 
     /// Whether a waiter is to give up, if it finds no room now.
@@ -233,18 +259,19 @@ impl<W> Traffic<W> {
     pub fn request(
         &mut self,
         now: Time,
-        priority: Priority,
+        place: impl Into<WaiterKey>,
         deadline: Time,
         body: &[u8],
         waiter: W,
     ) -> Result<(u64, u64), SubmitError> {
+        let place @ WaiterKey(priority, _) = place.into();
         let id = self.waiters.next_request;
         let request = Outgoing::Request {
             id,
             body,
             deadline: Some(deadline),
         };
-        let number = self.submit(now, priority, request)?;
+        let number = self.submit(now, place, request)?;
         let request = Request {
             deadline,
             sent: (priority, number),

@@ -133,7 +133,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let address = None;
         let peer =
             peer.ok_or_else(|| self.stop_reason_or(Error::Unreachable { target, address }))?;
-        let sent = peer.send_messages(priority, &[message]);
+        let sent = peer.send_messages(priority.into(), &[message]);
         sent.map(drop)
             .map_err(|error| self.stop_reason_or(Error::of_submit(error, target)))
     }
@@ -251,13 +251,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         // Nearly every request finds a connection and room, and needs no timer of its own.
         let running = self.running().ok();
         let peer = running.and_then(|it| it.context.directory.connected(target));
-        let mut call = match peer.map(|peer| peer.send_request(now, priority, deadline, payload)) {
-            Some(Ok(call)) => call,
-            Some(Err(_)) | None => {
-                let call = Box::pin(self.call(target, priority, deadline, payload));
-                yield_on_error::<S, _, _>(call.await).await?
-            }
-        };
+        let mut call =
+            match peer.map(|peer| peer.send_request(now, priority.into(), deadline, payload)) {
+                Some(Ok(call)) => call,
+                Some(Err(_)) | None => {
+                    let call = Box::pin(self.call(target, priority, deadline, payload));
+                    yield_on_error::<S, _, _>(call.await).await?
+                }
+            };
         let answered = call.answer().await;
         answered.ok_or(Error::Disconnected { target })
     }
@@ -305,7 +306,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let connected = runtime.within(left(), self.connect(target, None)).await;
         let address = None;
         let peer = connected.ok_or(Error::Unreachable { target, address })??;
-        let send = || peer.send_request(runtime.now(), priority, deadline, payload);
+        let send = |place| peer.send_request(runtime.now(), place, deadline, payload);
         let sent = runtime.within(left(), peer.when_taken(priority, payload.len(), send));
         let sent = sent.await.ok_or(Error::Backlog { target })?;
         sent.map_err(|error| Error::of_submit(error, target))
@@ -497,7 +498,7 @@ pub(crate) async fn send_all(
             rest = &rest[1..];
             continue;
         }
-        let send = || peer.send_messages(priority, &rest[..plain]);
+        let send = |place| peer.send_messages(place, &rest[..plain]);
         let len = rest[0].as_ref().len();
         let sent = peer.when_taken(priority, len, send).await;
         let (count, last) = sent.map_err(|error| in_doubt(Error::of_submit(error, target)))?;

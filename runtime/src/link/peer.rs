@@ -186,17 +186,17 @@ impl Peer {
     /// the last of them.
     pub(crate) fn send_messages(
         &self,
-        priority: Priority,
+        mut place: WaiterKey,
         bodies: &[impl AsRef<[u8]>],
     ) -> Result<(usize, Confirmation), SubmitError> {
-        let now = self.now();
+        let (now, priority) = (self.now(), place.priority());
         let mut state = self.lock_open()?;
         let (mut count, mut last) = (0, 0);
         for body in bodies {
             let (body, deadline) = (body.as_ref(), None);
             let message = Outgoing::Message { body, deadline };
-            match state.traffic.submit(now, priority, message) {
-                Ok(number) => last = number,
+            match state.traffic.submit(now, place, message) {
+                Ok(number) => (last, place) = (number, priority.into()),
                 Err(error) if count == 0 => return Err(self.refused(state, error)),
                 Err(_) => break,
             }
@@ -212,7 +212,7 @@ impl Peer {
     pub(crate) fn send_request(
         self: &Arc<Self>,
         now: Time,
-        priority: Priority,
+        place: WaiterKey,
         deadline: Time,
         body: &[u8],
     ) -> Result<Call, SubmitError> {
@@ -220,7 +220,7 @@ impl Peer {
         let (sender, receiver) = channel();
         let waiter = Waiter::Reply(sender);
         let traffic = &mut state.traffic;
-        let id = match traffic.request(now, priority, deadline, body, waiter) {
+        let id = match traffic.request(now, place, deadline, body, waiter) {
             Ok((id, _)) => id,
             Err(error) => return Err(self.refused(state, error)),
         };
@@ -414,16 +414,16 @@ impl Peer {
         self: &Arc<Self>,
         priority: Priority,
         len: usize,
-        mut submit: impl FnMut() -> Result<T, SubmitError>,
+        mut submit: impl FnMut(WaiterKey) -> Result<T, SubmitError>,
     ) -> Result<T, SubmitError> {
-        match submit() {
+        match submit(priority.into()) {
             Err(SubmitError::Full) => {}
             done => return done,
         }
         let key = self.lock().traffic.enqueue_waiter(priority, len);
         let _blocked = BlockedSender { peer: self, key };
         let gives_up = || self.lock().traffic.has_timed_out(key);
-        let submit_or_give_up = || match submit() {
+        let submit_or_give_up = || match submit(key) {
             Err(SubmitError::Full) if gives_up() => Ok(Err(SubmitError::Full)),
             Err(SubmitError::Full) => Err(SubmitError::Full),
             done => Ok(done),

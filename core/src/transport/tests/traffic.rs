@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::super::frame::{Header, Kind};
 use super::super::{
     Config, Link, Outcome, Outgoing, Priority, Reply, Stall, SubmitError, Traffic, TrafficOutput,
-    VersionRange, WAITING_REPLY_BYTES_MAX,
+    VersionRange, WAITING_REPLY_BYTES_MAX, WaiterKey,
 };
 use super::harness::{End, Event, NOW, config, exchange, hello, pair};
 use crate::time::Time;
@@ -95,9 +95,13 @@ impl Host {
 
     /// Whether the class `Low` takes a message of `len` bytes.
     fn offer(&mut self, len: usize) -> bool {
+        self.offer_at(Priority::Low.into(), len)
+    }
+
+    fn offer_at(&mut self, place: WaiterKey, len: usize) -> bool {
         let (body, deadline) = (&vec![0; len][..], None);
         let message = Outgoing::Message { body, deadline };
-        self.traffic.submit(NOW, Priority::Low, message).is_ok()
+        self.traffic.submit(NOW, place, message).is_ok()
     }
 
     /// Fills the window of a peer that reads nothing with short messages.
@@ -548,16 +552,34 @@ fn short_messages_leave_room_for_a_long_one_that_is_first_in_line() {
         for is_in_line in [false, true] {
             let mut a = host();
             while a.offer(1000) {}
-            if is_in_line {
-                a.traffic.enqueue_waiter(Priority::Low, 18_000);
-            }
+            let place = match is_in_line {
+                true => a.traffic.enqueue_waiter(Priority::Low, 18_000),
+                false => Priority::Low.into(),
+            };
             let is_queued = (0..12).any(|_| {
                 make_room(&mut a);
                 while a.offer(1000) {}
-                a.offer(18_000)
+                a.offer_at(place, 18_000)
             });
             assert_eq!(is_queued, is_in_line);
         }
+    }
+}
+
+#[test]
+fn senders_get_room_in_the_order_in_which_they_came() {
+    let mut a = Host::with_full_window();
+    let mut line = [(); 8]
+        .map(|()| a.traffic.enqueue_waiter(Priority::Low, 1000))
+        .to_vec();
+    while !line.is_empty() {
+        a.read_two();
+        assert!(!a.offer(1000), "a newcomer waits");
+        // The last one asks first.
+        for nth in (0..line.len()).rev() {
+            assert_eq!(a.offer_at(line[nth], 1000), nth < 2);
+        }
+        line.drain(..2);
     }
 }
 
@@ -582,11 +604,12 @@ fn short_message_passes_a_long_one_that_has_left_the_line_or_is_stuck() {
             true => assert_eq!(a.tick(6000), None),
             false => assert!(a.traffic.dequeue_waiter(long), "the short one is woken"),
         }
-        assert!(a.offer(1000) && a.offer(1000));
+        assert!(a.offer(1000));
         assert_eq!(
             [long, short].map(|it| a.traffic.has_timed_out(it)),
             [true, false]
         );
+        assert!(a.offer_at(short, 1000));
     }
 }
 

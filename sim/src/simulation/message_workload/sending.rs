@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use quorate_core::transport::{Outgoing as Frame, Priority, Reply, SubmitError};
+use quorate_core::transport::{Outgoing as Frame, Priority, Reply, SubmitError, WaiterKey};
 
 use super::endpoint::{Outgoing, Waiter};
 use super::{EndpointContext, class_of};
@@ -31,7 +31,8 @@ impl EndpointContext<'_> {
             if !matches!(send.choice.kind, Kind::Stream | Kind::Long) {
                 send.choice.len = send.choice.len.min(self.traffic.session.plain_bytes_max());
             }
-            let submitted = self.submit(send.id, send.choice);
+            let place = send.waiter.unwrap_or(send.choice.class.into());
+            let submitted = self.submit(send.id, send.choice, place);
             if submitted == Err(SubmitError::Full) {
                 let join = || {
                     self.traffic
@@ -54,12 +55,12 @@ impl EndpointContext<'_> {
         }
     }
 
-    fn submit(&mut self, id: u64, choice: Choice) -> Result<(), SubmitError> {
+    fn submit(&mut self, id: u64, choice: Choice, place: WaiterKey) -> Result<(), SubmitError> {
         match choice.kind {
             Kind::Message | Kind::Broadcast => {
                 let body = &sends::body(id, choice.len);
                 let deadline = None;
-                let number = self.submit_frame(choice.class, Frame::Message { body, deadline })?;
+                let number = self.submit_frame(place, Frame::Message { body, deadline })?;
                 let direction = self.direction();
                 let checkers = &mut self.checkers.link_delivers;
                 let checker = checkers.entry(direction).or_default();
@@ -73,7 +74,7 @@ impl EndpointContext<'_> {
                 let waiter = Waiter::Requester(id);
                 let before = self.traffic.session.waiting_bytes(choice.class);
                 let (request, number) =
-                    (self.traffic).request(self.local, choice.class, deadline, body, waiter)?;
+                    (self.traffic).request(self.local, place, deadline, body, waiter)?;
                 self.check_room(choice.class, before, false);
                 self.check_order(choice.class, number);
                 self.await_delivery(number, Waiter::Checkers(id));
@@ -111,9 +112,10 @@ impl EndpointContext<'_> {
         (from, boot, to, self.traffic.session.id())
     }
 
-    fn submit_frame(&mut self, class: Priority, frame: Frame<'_>) -> Result<u64, SubmitError> {
+    fn submit_frame(&mut self, place: WaiterKey, frame: Frame<'_>) -> Result<u64, SubmitError> {
+        let class = place.priority();
         let before = self.traffic.session.waiting_bytes(class);
-        let number = self.traffic.submit(self.local, class, frame)?;
+        let number = self.traffic.submit(self.local, place, frame)?;
         self.check_room(class, before, false);
         self.check_order(class, number);
         Ok(number)
