@@ -50,7 +50,7 @@ fn forged_raft(random: &mut Random, term: u64, last: u64) -> raft::Message {
         data: Payload::default(),
         voters: Some(Box::new(Voters::of([NodeId(HOSTILE)].into()))),
     };
-    match random.below(8) {
+    match random.below(9) {
         0 | 1 => raft::Message::Append(raft::Append {
             term,
             round: 1,
@@ -76,6 +76,11 @@ fn forged_raft(random: &mut Random, term: u64, last: u64) -> raft::Message {
         }),
         5 => raft::Message::TimeoutNow(raft::TimeoutNow { term }),
         6 => raft::Message::LeaderStepDown(raft::LeaderStepDown { term, rank: 0 }),
+        7 => raft::Message::Heartbeat(raft::Heartbeat {
+            term,
+            round: 1,
+            commit: last_index,
+        }),
         _ => raft::Message::AppendReply(raft::AppendReply {
             term,
             round: random.below(100),

@@ -110,7 +110,7 @@ impl Connection {
         Some(self.link.lock().link.peer()?.origin)
     }
 
-    /// Queues a frame that is not acknowledged; the writer is woken by [`Peer::flush`], once for
+    /// Queues a frame that is not retransmitted; the writer is woken by [`Peer::flush`], once for
     /// many.
     pub(crate) fn submit_quietly(
         &self,
@@ -122,7 +122,7 @@ impl Connection {
         if state.stage != Stage::Open {
             return Err(SubmitError::Closed);
         }
-        state.link.submit(priority, code, body)
+        quorate_core::wire::submit(&mut state.link, priority, code, body)
     }
 
     /// Lets the host talk with the other one: the session continues over this connection.

@@ -1,6 +1,6 @@
 //! Passes what connections measure by themselves on to the node, which judges the links by it.
 //!
-//! Each acknowledgement of the host's traffic measures a round trip. The task samples one per
+//! Each acknowledgement on a connection measures a round trip. The task samples one per
 //! second and connection, and passes the samples to the node in batches. So a busy link costs no
 //! more than any other, and an idle one nothing. The node probes idle links itself.
 

@@ -507,6 +507,18 @@ fn follower_that_catches_up_over_a_slow_link_keeps_its_connection() {
     assert!(!timeline.contains("disconnected from n3#2"));
 }
 
+/// An append takes half a second, and all of them 13 s.
+#[test]
+fn long_appends_cause_no_election_and_no_suspicion() {
+    let timeline = with_large_writes(
+        "network bandwidth 500kB/s
+        config raft.bytes_per_append_max 250000
+        every 5ms from 2s to 4s ask n1 write k v
+        end at 25s",
+    );
+    assert!(!timeline.contains("suspects") && !timeline.contains("term 2"));
+}
+
 /// The writes need about half of the bandwidth.
 #[test]
 fn forwarded_writes_are_fast_again_after_a_short_stall() {

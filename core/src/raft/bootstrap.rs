@@ -416,6 +416,7 @@ impl Raft {
         };
         let (term, committed) = match message {
             Message::Append(append) => (append.term, append.commit),
+            Message::Heartbeat(heartbeat) => (heartbeat.term, heartbeat.commit),
             Message::InstallSnapshot(install) => (install.term, install.commit),
             Message::PreVote(_)
             | Message::PreVoteReply(_)

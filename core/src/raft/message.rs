@@ -61,6 +61,8 @@ pub enum Message {
     VoterQuery(VoterQuery),
     /// What the sender knows of that node's vote.
     VoterInfo(VoterInfo),
+    /// A heartbeat that overtakes a long append or a snapshot.
+    Heartbeat(Heartbeat),
 }
 
 impl Message {
@@ -98,6 +100,7 @@ impl Message {
             Message::VoteReply(reply) => reply.term,
             Message::Append(append) => append.term,
             Message::AppendReply(reply) => reply.term,
+            Message::Heartbeat(heartbeat) => heartbeat.term,
             Message::TimeoutNow(call) => call.term,
             Message::InstallSnapshot(install) => install.term,
             Message::SnapshotReply(reply) => reply.term,
@@ -216,6 +219,19 @@ pub enum AppendOutcome {
     /// The follower has the message, and `Matched` waits for its disk. This confirms the leader,
     /// and promises nothing about the log.
     Syncing,
+    /// The answer to a [`Heartbeat`]. It also confirms the leader, and promises nothing.
+    Following,
+}
+
+/// Shows that the leader is up. Unlike an empty [`Append`] it names no entry, so it can overtake.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// The leader's term.
+    pub term: Term,
+    /// That of the ordinary heartbeat, which is sent with this one and waits its turn.
+    pub round: u64,
+    /// The leader's commit index, for a node that rebuilds. Nobody commits by it: logs may differ.
+    pub commit: LogIndex,
 }
 
 /// The leader transfers leadership to the receiver.

@@ -68,9 +68,9 @@ use election::{Jitter, Votes};
 use eligibility::Eligibility;
 use log::Log;
 pub use message::{
-    Append, AppendOutcome, AppendReply, Entry, InstallSnapshot, LeaderStepDown, Message, NewLog,
-    NewLogReply, PreVote, PreVoteReply, ReadIndex, ReadIndexReply, SnapshotReply, TimeoutNow, Vote,
-    VoteReply, VoterInfo, VoterQuery,
+    Append, AppendOutcome, AppendReply, Entry, Heartbeat, InstallSnapshot, LeaderStepDown, Message,
+    NewLog, NewLogReply, PreVote, PreVoteReply, ReadIndex, ReadIndexReply, SnapshotReply,
+    TimeoutNow, Vote, VoteReply, VoterInfo, VoterQuery,
 };
 pub use notice::{Cause, Notice, PeerFault, Stats, TransferCause, TransferRefused};
 use reads::PendingReads;
@@ -859,6 +859,7 @@ impl Raft {
             Message::VoteReply(reply) => self.on_vote_reply(now, from, reply),
             Message::Append(append) => self.on_append(now, from, append),
             Message::AppendReply(reply) => self.on_append_reply(now, from, reply),
+            Message::Heartbeat(heartbeat) => self.on_heartbeat(now, from, &heartbeat),
             Message::TimeoutNow(call) => self.on_timeout_now(now, from, call),
             Message::InstallSnapshot(install) => self.on_install_snapshot(now, from, *install),
             Message::SnapshotReply(reply) => self.on_snapshot_reply(now, from, reply),

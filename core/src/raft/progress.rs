@@ -48,7 +48,9 @@ pub(super) struct Progress {
     /// The last round that was sent when `matched` rose. A conflict from a later round means that
     /// the follower has lost its log.
     match_round: u64,
-    /// When it last said what its log holds.
+    /// The round of the last long message, until the follower has received it.
+    pub(super) long_round: Option<u64>,
+    /// When it last answered, unless it waited for its disk then.
     pub(super) last_contact: Option<Time>,
     /// When it last said that it waits for its disk.
     pub(super) syncing_at: Option<Time>,
@@ -78,6 +80,8 @@ impl Progress {
         Progress {
             next,
             last_contact,
+            // The vote may have overtaken long messages of an earlier term.
+            long_round: last_contact.map(|_| 0),
             ..Progress::default()
         }
     }
@@ -112,6 +116,15 @@ impl Progress {
         if now.since(*self.syncing_since.get_or_insert(now)) >= SLOW_SYNC {
             self.disk_slow_until = now + SLOW_SYNC_REMEMBERED;
         }
+        self.on_received(round);
+    }
+
+    /// The node answered a heartbeat that may have overtaken earlier rounds.
+    pub(super) fn on_following(&mut self, now: Time, round: u64) {
+        match self.syncing_since {
+            Some(_) => self.syncing_at = Some(now),
+            None => self.last_contact = Some(now),
+        }
         self.answered = self.answered.max(round);
     }
 
@@ -120,7 +133,12 @@ impl Progress {
         self.last_contact = Some(now);
         self.syncing_since = None;
         self.is_disconnected = false;
+        self.on_received(round);
+    }
+
+    fn on_received(&mut self, round: u64) {
         self.answered = self.answered.max(round);
+        self.long_round.take_if(|long| *long <= round);
     }
 
     /// Whether the follower holds committed entries without knowing it, and no append is in flight
@@ -206,6 +224,7 @@ impl Progress {
     /// recently it answered.
     pub(super) fn on_down(&mut self, round_last: u64, dead: bool) {
         self.is_disconnected = true;
+        self.long_round = None;
         self.last_contact = self.last_contact.filter(|_| !dead);
         match &mut self.state {
             ProgressState::Probe => {}

@@ -15,8 +15,8 @@
 //!
 //! Invariants:
 //!
-//! * I1. Every message that is answered has a number of its own, so an answer that was on its way
-//!   when the read came confirms nothing.
+//! * I1. An answer names the round of its message, and rounds grow. So an answer that was on its
+//!   way when the read came confirms nothing.
 //! * I2. Each read is answered once: with its index, or with a refusal when the leader steps down
 //!   or, after [`READ_TIMEOUT_FACTOR`] election timeouts, at the next quorum check: a majority
 //!   that answers need not be able to write, and then the leader's first entry is not committed.

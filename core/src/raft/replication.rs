@@ -11,6 +11,9 @@
 //! answered at once, with `Syncing`. So reads do not wait for that disk, and the leader can tell a
 //! slow disk from a failed network.
 //!
+//! An entry of 1 MiB can take longer to arrive than an election timeout. While such a message is on
+//! its way, the leader also sends a [`Heartbeat`], which overtakes it in the connection.
+//!
 //! Voters get every heartbeat, because elections and leases depend on it. A learner with an
 //! up-to-date log needs only one in `learner_heartbeat_divisor`, or fewer where more than
 //! [`LEARNERS_PER_HEARTBEAT`] would have their turn at once: otherwise the leader of a thousand
@@ -37,8 +40,9 @@ use super::progress::Progress;
 use super::reads::{Lease, Read, withholds_votes_ms};
 use super::transfer::Transfer;
 use super::{
-    Append, AppendOutcome, AppendReply, Cause, Config, Entry, InstallSnapshot, Message, Output,
-    PeerFault, Raft, RaftState, Record, Rejection, Role, Snapshot, SnapshotPart, Unconfirmed,
+    Append, AppendOutcome, AppendReply, Cause, Config, Entry, Heartbeat, InstallSnapshot, Message,
+    Output, PeerFault, Raft, RaftState, Record, Rejection, Role, Snapshot, SnapshotPart,
+    Unconfirmed,
 };
 use crate::id::{LogIndex, NodeId, Term};
 use crate::id_map::IdMap;
@@ -49,6 +53,8 @@ use crate::voters::Voters;
 /// A heartbeat goes to about this many learners at most: what an idle leader sends does not grow
 /// with the cluster.
 const LEARNERS_PER_HEARTBEAT: usize = 10;
+/// Heartbeats overtake appends with at least this many bytes of entries.
+const LONG_BYTES: usize = 4096;
 
 /// The state of a leader, for one term.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -181,9 +187,26 @@ impl SendContext<'_> {
         let window = self
             .slot_bytes
             .saturating_mul(self.config.appends_in_flight_max);
+        let before = *self.round;
         while let Some(part) = transfer.next_part(*self.round + 1, bytes, window as u64) {
             *self.round += 1;
             self.send_part(to, part);
+        }
+        if *self.round > before {
+            progress.long_round = Some(*self.round);
+        }
+    }
+
+    fn send_heartbeat(&mut self, to: NodeId, progress: &mut Progress) {
+        self.send(to, progress, false);
+        if progress.long_round.is_some() {
+            let (term, round, commit) = (self.term, *self.round, self.commit);
+            let message = Message::Heartbeat(Heartbeat {
+                term,
+                round,
+                commit,
+            });
+            self.out.push(Output::Send { to, message });
         }
     }
 
@@ -204,6 +227,9 @@ impl SendContext<'_> {
         let bytes: usize = entries.iter().map(log::size_of).sum();
         let slots = bytes.div_ceil(self.slot_bytes);
         progress.on_sent(last, slots, self.commit);
+        if bytes >= LONG_BYTES {
+            progress.long_round = Some(round);
+        }
         let message = Message::Append(Append {
             term: self.term,
             round,
@@ -300,7 +326,7 @@ impl Raft {
             };
             let has_turn = nth.is_multiple_of(turns) || progress.gets_every_heartbeat(now);
             if has_turn || context.voters.contains(to) {
-                context.send(to, progress, false);
+                context.send_heartbeat(to, progress);
             }
         }
     }
@@ -336,7 +362,9 @@ impl Raft {
         let is_possible = match reply.outcome {
             AppendOutcome::Matched { index } => index <= progress.sent,
             AppendOutcome::Conflict { .. } if reply.round == Append::UNANSWERED => return,
-            AppendOutcome::Conflict { .. } | AppendOutcome::Syncing => true,
+            AppendOutcome::Conflict { .. } | AppendOutcome::Syncing | AppendOutcome::Following => {
+                true
+            }
         };
         if !is_possible || reply.round > state.round {
             return self.fault(from, PeerFault::ImpossibleMatch);
@@ -351,6 +379,10 @@ impl Raft {
         match reply.outcome {
             AppendOutcome::Syncing => {
                 progress.on_syncing(now, reply.round);
+                return self.answer_reads();
+            }
+            AppendOutcome::Following => {
+                progress.on_following(now, reply.round);
                 return self.answer_reads();
             }
             AppendOutcome::Matched { index } => {
@@ -727,15 +759,34 @@ impl Raft {
         if let Err(broken) = self.check_append(from, &append) {
             return self.fault(from, broken);
         }
-        if append.term < self.term {
-            return self.reject_old_leader(from);
+        if self.follow(now, from, append.term) {
+            self.leader_commit = append.commit;
+            self.take_entries(now, from, append);
         }
-        if !self.is_eligible(now, from, append.term) {
-            return;
+    }
+
+    pub(super) fn on_heartbeat(&mut self, now: Time, from: NodeId, heartbeat: &Heartbeat) {
+        if from == self.me || self.is_second_leader(from, heartbeat.term) {
+            return self.fault(from, PeerFault::ConflictingLeader);
         }
-        self.on_leader_contact(now, from, append.term);
-        self.leader_commit = append.commit;
-        self.take_entries(now, from, append);
+        if self.follow(now, from, heartbeat.term) {
+            let reply = self.append_reply(heartbeat.round, AppendOutcome::Following);
+            self.send(from, reply);
+        }
+    }
+
+    /// Follows the sender of a leader's message, and returns true, if it may lead in that term.
+    #[inline]
+    pub(super) fn follow(&mut self, now: Time, from: NodeId, term: Term) -> bool {
+        if term < self.term {
+            self.reject_old_leader(from);
+            return false;
+        }
+        if !self.is_eligible(now, from, term) {
+            return false;
+        }
+        self.on_leader_contact(now, from, term);
+        true
     }
 
     /// The answer carries the newer term, so the old leader steps down. It answers no round: `from`

@@ -304,10 +304,9 @@ impl Raft {
         let Some(empty) = Assembly::of(&part.of).filter(|_| part.of.term <= term) else {
             return self.fault(from, PeerFault::WrongSnapshot);
         };
-        if !self.is_eligible(now, from, term) {
+        if !self.follow(now, from, term) {
             return;
         }
-        self.on_leader_contact(now, from, term);
         self.leader_commit = install.commit;
         let (index, last) = (part.of.index, part.of.term);
         if index <= self.commit || self.log.term_at(index) == Some(last) {

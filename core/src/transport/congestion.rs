@@ -1,5 +1,5 @@
-//! The congestion window: how many bytes of the classes below `Critical` may be in flight on a
-//! connection.
+//! The congestion window: how many bytes may be in flight on a connection. It applies to the node's
+//! bulk, and to the host's classes below `Critical`.
 //!
 //! Priorities order what waits here. They cannot order what waits in the kernel, in a switch or at
 //! the peer, so those queues have to stay short. The window is one and a half times what the path

@@ -45,7 +45,7 @@ pub(super) const LAST: u8 = 1;
 pub(super) enum Kind {
     /// Who speaks, which versions, and what it accepts.
     Hello = 1,
-    /// A message of the node's state machine.
+    /// A message of the node's state machine. With a `number` it asks for a `NodeAck`.
     Node = 2,
     /// A message of the host.
     Message = 3,
@@ -70,6 +70,10 @@ pub(super) enum Kind {
     Credit = 12,
     /// A message about transactions or sessions.
     Service = 13,
+    /// Acknowledges the `Node` frames of this connection up to `number`, for congestion control.
+    NodeAck = 14,
+    /// A short message of the node's state machine. It may come between the frames of another.
+    Overtaking = 15,
 }
 
 // The fields of a header as bits of a little-endian number.
@@ -81,9 +85,9 @@ const STREAM: u128 = 0xffff << 48;
 const NUMBER: u128 = (u64::MAX as u128) << 64;
 
 /// Each kind in the order of its number, the fields that it uses, and its longest body.
-static KINDS: [(Kind, u128, usize); 13] = [
+static KINDS: [(Kind, u128, usize); 15] = [
     (Kind::Hello, 0, HELLO_BYTES_MAX),
-    (Kind::Node, CLASS | MORE | CODE, BODY_BYTES_MAX),
+    (Kind::Node, CLASS | MORE | CODE | NUMBER, BODY_BYTES_MAX),
     (Kind::Message, CLASS | MORE | CODE | NUMBER, BODY_BYTES_MAX),
     (Kind::Request, CLASS | MORE | CODE | NUMBER, BODY_BYTES_MAX),
     (Kind::Reply, CLASS | MORE | NUMBER, BODY_BYTES_MAX),
@@ -95,6 +99,8 @@ static KINDS: [(Kind, u128, usize); 13] = [
     (Kind::Data, CLASS | CODE | STREAM | NUMBER, BODY_BYTES_MAX),
     (Kind::Credit, CLASS | CODE | STREAM | NUMBER, 8),
     (Kind::Service, CLASS | MORE | NUMBER, BODY_BYTES_MAX),
+    (Kind::NodeAck, NUMBER, 0),
+    (Kind::Overtaking, CODE, BODY_BYTES_MAX),
 ];
 
 /// The first 16 bytes of a frame.
@@ -200,6 +206,11 @@ pub(super) fn set_version(frames: &mut [u8], version: u8, bytes_max: usize) -> u
         (header[0], at) = (version, end);
     }
     at
+}
+
+/// Writes the number of the first of these frames.
+pub(super) fn set_number(frames: &mut [u8], number: u64) {
+    frames[HEADER_LEN - size_of::<u64>()..HEADER_LEN].copy_from_slice(&number.to_le_bytes());
 }
 
 /// A complete frame.

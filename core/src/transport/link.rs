@@ -11,11 +11,12 @@
 //!   is left alone and the peer's host is not heard.
 //! * A frame is acknowledged over the connection that brought it. If that one ends, the sender
 //!   retransmits over the next, so a lost acknowledgement is always asked for again.
-//! * A frame leaves when no more urgent class has one, with two exceptions. `Low` sends a segment
-//!   after the others have sent [`DEFERRED_BYTES_MAX`]. A backlog of the node's own messages leaves
-//!   an eighth of the bytes to the frames behind it.
-//! * Frames below `Critical` leave within the congestion window. `High` and `Normal` may exceed it,
-//!   so that they do not wait for acknowledgements of `Low`.
+//! * The node's own messages leave before the session's frames, and each by class, with two
+//!   exceptions. `Low` sends a segment after the others have sent [`DEFERRED_BYTES_MAX`]. A backlog
+//!   of the node's own messages leaves an eighth of the bytes to frames that fit into the window.
+//! * The session's frames below `Critical` leave within the congestion window. `High` and `Normal`
+//!   may exceed it, so that they do not wait for acknowledgements of `Low`. The node's own messages
+//!   may always fill one window ([`Datagrams`]).
 //! * Memory is bounded: one incomplete frame, one partial message per class, `queue_bytes_max` per
 //!   class to send.
 //! * Any input gives outputs and at most one [`Output::Closed`], the last output. A closed link
@@ -28,12 +29,12 @@ use core::mem;
 use core::time::Duration;
 
 use super::congestion::CongestionWindow;
+use super::datagrams::Datagrams;
 use super::frame::{
     Deframer, Frame, HEADER_LEN, HELLO_VERSION, Header, Kind, LAST, Partial, SEGMENT_BYTES,
     reassemble,
 };
 use super::handshake::{Limits, Resume};
-use super::send_queue::DatagramQueue;
 use super::session::Attachment;
 use super::{
     CloseReason, Config, Hello, LinkFault, Output, PathMeasurement, PerClass, Priority, Session,
@@ -92,7 +93,9 @@ pub struct Link {
     deframer: Deframer,
     /// Received beginnings of node messages.
     partials: PerClass<Option<Box<Partial>>>,
-    datagrams: PerClass<DatagramQueue>,
+    datagrams: Datagrams,
+    /// The number for the next `NodeAck`; 0 if none is due.
+    node_ack_due: u64,
     window: CongestionWindow,
     /// The session ids in the last resume that we sent: ours, and the peer's as we knew it.
     resume_sent: Option<(u64, u64)>,
@@ -161,7 +164,8 @@ impl Link {
             close_state: CloseState::Open,
             deframer: Deframer::default(),
             partials: PerClass::default(),
-            datagrams: PerClass::default(),
+            datagrams: Datagrams::default(),
+            node_ack_due: 0,
             window: CongestionWindow::default(),
             resume_sent: None,
             resume_sent_at: now,
@@ -245,6 +249,12 @@ impl Link {
                 Ok(())
             }
             Kind::Node => self.on_node(frame, sink),
+            Kind::Overtaking => {
+                let code = header.code;
+                sink(Output::Node { code, body });
+                Ok(())
+            }
+            Kind::NodeAck => self.datagrams.on_ack(now, header.number, &mut self.window),
             Kind::Resume => codec::decode(body)
                 .map_err(|_malformed| LinkFault::Malformed)
                 .and_then(|resume| self.on_resume(now, resume, session, sink)),
@@ -318,6 +328,7 @@ impl Link {
         // An operator or a client, which has no node id, sends none: no part of one is kept.
         let is_node = self.expected != Some(NodeId(0));
         let bytes_max = if is_node { NODE_BYTES_MAX } else { 0 };
+        self.node_ack_due = self.node_ack_due.max(frame.header.number);
         let partial = &mut self.partials[frame.header.class.index()];
         if let Some((body, _)) = reassemble(partial, frame, bytes_max)? {
             let (code, body) = (frame.header.code, &body[..]);
@@ -394,8 +405,8 @@ impl Link {
 
     // Sending.
 
-    /// Queues a message of the node's state machine; `code` is its type in `wire`. It is neither
-    /// acknowledged nor retransmitted: the node repeats what it needs.
+    /// Queues a message of the node's state machine; `code` is its type in `wire`. It is not
+    /// retransmitted: the node repeats what it needs.
     ///
     /// # Errors
     /// [`SubmitError`]: nothing was queued.
@@ -412,7 +423,26 @@ impl Link {
             code,
             ..Header::new(0, Kind::Node)
         };
-        self.datagrams[priority.index()].push(header, body, self.config.queue_bytes_max)
+        self.datagrams
+            .push(header, body, self.config.queue_bytes_max)
+    }
+
+    /// As [`Link::submit`], but a short message overtakes a backlog of its class.
+    pub(crate) fn submit_overtaking(
+        &mut self,
+        priority: Priority,
+        code: u8,
+        body: &[u8],
+    ) -> Result<(), SubmitError> {
+        if self.close_state != CloseState::Open || !self.datagrams.can_overtake(priority, body) {
+            return self.submit(priority, code, body);
+        }
+        let header = Header {
+            code,
+            ..Header::new(0, Kind::Overtaking)
+        };
+        self.datagrams
+            .push(header, body, self.config.queue_bytes_max)
     }
 
     /// Passes the next record to `sink`: complete frames, at most [`SEGMENT_BYTES`], the most
@@ -438,6 +468,7 @@ impl Link {
             && self.close_state != CloseState::GoodbyeSent
         {
             self.write_control_frames(now, version, session, record);
+            self.datagrams.send_overtaking(version, record);
             segment = self.write_queued_frames(now, version, session, record);
         }
         let record = segment.unwrap_or(record);
@@ -467,6 +498,13 @@ impl Link {
         }
         if self.has_acks_due(session) {
             self.write_acks(version, session, record);
+        }
+        if self.node_ack_due > 0 {
+            let header = Header {
+                number: mem::take(&mut self.node_ack_due),
+                ..Header::new(version, Kind::NodeAck)
+            };
+            record.extend_from_slice(&header.encode(0));
         }
         if session.is_probe_due && self.carries(session) {
             session.is_probe_due = false;
@@ -503,16 +541,15 @@ impl Link {
     ) -> Option<&'a [u8]> {
         loop {
             let numbered = self.next_segment(session);
-            if let Some(class) = self.datagrams_before(numbered) {
-                let before = record.len();
-                self.datagrams[class].send(version, record);
-                let len = record.len() - before;
+            let has_room = self.has_room_for_bulk(session);
+            if let Some(class) = self.datagrams.next_class(numbered.map(|it| it.1), has_room) {
+                let len = (self.datagrams).send(now, class, version, &self.window, record);
                 if len == 0 {
                     return None;
                 }
                 self.count_deferred(session, class, len);
-                for queue in &mut self.datagrams[..class] {
-                    queue.on_passed(len);
+                if has_room {
+                    self.datagrams.on_passed(class, len);
                 }
                 continue;
             }
@@ -524,8 +561,8 @@ impl Link {
                 return None;
             }
             self.count_deferred(session, class, len);
-            for queue in &mut self.datagrams[..=class] {
-                queue.on_passed(len);
+            if has_room {
+                self.datagrams.on_passed(Priority::ALL.len(), len);
             }
             let sample = self.window.on_sent(now, session.has_one_segment_waiting());
             if record.is_empty() && len > SEGMENT_BYTES / 2 {
@@ -535,17 +572,13 @@ impl Link {
         }
     }
 
-    /// The class whose datagrams leave next, unless the `numbered` segment does. Within a class,
-    /// datagrams go first: nobody retransmits them.
-    fn datagrams_before(&self, numbered: Option<(usize, usize)>) -> Option<usize> {
-        let (last, mut len) = numbered.unwrap_or((LOW, usize::MAX));
-        let mut next = None;
-        for (class, queue) in self.datagrams[..=last].iter().enumerate().rev() {
-            if !queue.lets_pass(len) {
-                (next, len) = (Some(class), queue.next_len());
-            }
-        }
-        next
+    /// The node may have one window more in flight than its host, so it gets over half of the path.
+    /// A connection that closes waits for no acknowledgement: its goodbye follows all datagrams.
+    fn has_room_for_bulk(&self, session: &Session) -> bool {
+        let in_flight = self.datagrams.in_flight_bytes;
+        in_flight == 0
+            || in_flight < self.window.bytes() + session.in_flight_bytes()
+            || self.close_state != CloseState::Open
     }
 
     /// The numbered segment that leaves next: its class and length.
@@ -556,7 +589,8 @@ impl Link {
         let (in_flight, window) = (session.in_flight_bytes(), self.window.bytes());
         let next = |class: usize, halves: Option<u64>| {
             let len = session.next_len(class)?;
-            let fits = |halves| in_flight + len as u64 <= window * halves / 2;
+            let total = in_flight + self.datagrams.in_flight_bytes + len as u64;
+            let fits = |halves| total <= window * halves / 2;
             let may_leave = in_flight == 0 || halves.is_none_or(fits);
             may_leave.then_some((class, len))
         };
@@ -658,7 +692,8 @@ impl Link {
         self.is_hello_due
             || self.is_keepalive_due
             || self.is_resume_due(session)
-            || self.datagrams.iter().any(|queue| !queue.is_empty())
+            || self.node_ack_due > 0
+            || self.datagrams.can_send(self.has_room_for_bulk(session))
             || (session.is_probe_due && self.carries(session))
             || self.next_segment(session).is_some()
             || self.is_goodbye_due(session)
@@ -747,7 +782,7 @@ impl Link {
         self.phase = Phase::Closed;
         self.deframer = Deframer::default();
         self.partials = PerClass::default();
-        self.datagrams = PerClass::default();
+        self.datagrams = Datagrams::default();
         self.hello_timer.stop();
         self.keepalive_timer.stop();
         self.idle_timer.stop();
@@ -793,10 +828,6 @@ impl Link {
         let partials = self.partials.iter().flatten();
         self.deframer.buffered_bytes()
             + partials.map(|it| it.bytes.capacity()).sum::<usize>()
-            + self
-                .datagrams
-                .iter()
-                .map(DatagramQueue::held_bytes)
-                .sum::<usize>()
+            + self.datagrams.held_bytes()
     }
 }

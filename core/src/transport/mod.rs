@@ -14,7 +14,7 @@
 //! | Who splits a message into frames? | `SendQueue::push_message`, called by [`Session::submit`] |
 //! | Where does a frame wait? | in a `SendQueue`, until it is sent and then acknowledged |
 //! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
-//! | Who gets the next room? | the first waiter: [`Traffic::enqueue_waiter`] |
+//! | Who gets the next room? | the waiters, in order: [`Traffic::enqueue_waiter`] |
 //! | Who wakes those that wait? | the owner, after each write and at [`Output::Room`] |
 //! | Who picks the next frame? | [`Link::transmit`], by priority and `CongestionWindow` |
 //! | Who puts a message together again? | `frame::reassemble` |
@@ -39,7 +39,7 @@
 //! | [`Link::tick`] | a connection | nothing arrives within `idle_timeout` |
 //! | Linux, by `TCP_USER_TIMEOUT` | a connection | TCP retransmits in vain |
 //!
-//! The messages of nodes are not numbered. They wait in a `DatagramQueue` of the link, and are lost
+//! The messages of nodes are in no session. They wait in the `Datagrams` of the link, and are lost
 //! with it. Without a connection they wait in the outbox of `node/links.rs`, for at most 1 s. Only
 //! their subsystem sends them again.
 //!
@@ -64,6 +64,7 @@
 //! outputs [`Output::Lost`]. In both cases A does not know whether B received the message.
 
 mod congestion;
+mod datagrams;
 mod error;
 mod flow_control;
 mod frame;
@@ -158,7 +159,7 @@ impl Config {
 }
 
 /// The class of a message. A more urgent class waits for at most one segment of a less urgent one;
-/// `Low` alone has a guaranteed share when all classes are busy.
+/// `Low` alone has a guaranteed share when all classes are busy. The node's own messages go first.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

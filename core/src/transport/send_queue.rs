@@ -1,7 +1,6 @@
-//! Where frames of one class wait until a connection sends them.
+//! Where the numbered frames of one class wait until a connection sends them.
 //!
-//! [`SendQueue`] belongs to a session and keeps a frame until the peer acknowledges it;
-//! [`DatagramQueue`] belongs to a connection and forgets a frame once it is sent.
+//! [`SendQueue`] belongs to a session and keeps a frame until the peer acknowledges it.
 //!
 //! A `SendQueue` writes a frame once, into a segment of up to 16 KiB. The connection encrypts the
 //! segment as it is, and the next connection sends the same bytes again if no acknowledgement came.
@@ -9,12 +8,11 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::mem;
 use core::time::Duration;
 
+use super::LinkFault;
 use super::congestion::SentSample;
 use super::frame::{self, BODY_BYTES_MAX, HEADER_LEN, Header, SEGMENT_BYTES};
-use super::{LinkFault, SubmitError};
 use crate::time::Time;
 
 /// Complete frames that leave together.
@@ -322,92 +320,6 @@ pub(super) struct Sent<'a> {
     pub(super) waited: Duration,
 }
 
-/// The unnumbered frames of one class: node messages, which may be longer than a frame.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct DatagramQueue {
-    /// Complete frames, except for their version: a message may be queued before that is known.
-    frames: Vec<u8>,
-    /// How many of these bytes were sent.
-    sent: usize,
-    /// How many bytes of other queues may pass this one; at most a segment.
-    shared_bytes: usize,
-}
-
-impl DatagramQueue {
-    /// For this many bytes that a backlog sends, one byte may pass it. Raft fills a connection for
-    /// as long as a follower catches up. Without a share the session would get no acknowledgement,
-    /// and would close a connection that works.
-    const BYTES_PER_SHARED: usize = 7;
-    /// An empty queue keeps this much memory, so that heartbeats and probes allocate nothing.
-    const IDLE_BYTES_MAX: usize = 512;
-
-    /// Splits a message into frames and queues them. An empty queue accepts any message.
-    pub(super) fn push(
-        &mut self,
-        header: Header,
-        mut body: &[u8],
-        bytes_max: usize,
-    ) -> Result<(), SubmitError> {
-        let size = HEADER_LEN * body.len().div_ceil(BODY_BYTES_MAX).max(1) + body.len();
-        if !self.is_empty() && self.frames.len() - self.sent + size > bytes_max {
-            return Err(SubmitError::Full);
-        }
-        self.frames.reserve(size);
-        loop {
-            let (part, rest) = body.split_at(body.len().min(BODY_BYTES_MAX));
-            let more = !rest.is_empty();
-            let header = Header { more, ..header };
-            self.frames.extend_from_slice(&header.encode(part.len()));
-            self.frames.extend_from_slice(part);
-            if !more {
-                return Ok(());
-            }
-            body = rest;
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.frames.is_empty()
-    }
-
-    /// The most bytes that the next [`send`](Self::send) appends.
-    pub(super) fn next_len(&self) -> usize {
-        SEGMENT_BYTES.min(self.frames.len() - self.sent)
-    }
-
-    /// Whether `len` bytes of a less urgent queue may leave first.
-    pub(super) fn lets_pass(&self, len: usize) -> bool {
-        self.is_empty() || len <= self.shared_bytes
-    }
-
-    pub(super) fn on_passed(&mut self, len: usize) {
-        self.shared_bytes = self.shared_bytes.saturating_sub(len);
-    }
-
-    /// Appends complete frames to `record` until it is a full segment.
-    pub(super) fn send(&mut self, version: u8, record: &mut Vec<u8>) {
-        let waiting = &mut self.frames[self.sent..];
-        let len = frame::set_version(waiting, version, SEGMENT_BYTES - record.len());
-        record.extend_from_slice(&waiting[..len]);
-        self.sent += len;
-        // Moving the rest to the front then costs no more than sending has.
-        if self.sent >= self.frames.len() / 2 {
-            self.frames.drain(..mem::take(&mut self.sent));
-        }
-        self.shared_bytes = match self.is_empty() {
-            true => 0,
-            false => SEGMENT_BYTES.min(self.shared_bytes + len.div_ceil(Self::BYTES_PER_SHARED)),
-        };
-        if self.is_empty() && self.held_bytes() > Self::IDLE_BYTES_MAX {
-            self.frames = Vec::new();
-        }
-    }
-
-    pub(super) fn held_bytes(&self) -> usize {
-        self.frames.capacity()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::congestion::CongestionWindow;
@@ -461,33 +373,6 @@ mod tests {
         assert_eq!(send(&mut queue), Some((20, 1, 0)));
         assert_eq!(queue.on_ack(2, |_, _| {}), Ok(true));
         assert!(!queue.has_unacked());
-    }
-
-    #[test]
-    fn datagram_queue_that_never_drains_stays_small_and_keeps_the_order() {
-        const BYTES_MAX: usize = 8 * SEGMENT_BYTES;
-        let (mut queue, header) = (DatagramQueue::default(), Header::new(0, Kind::Node));
-        let (mut queued, mut sent) = (Vec::new(), Vec::new());
-        let mut send = |queue: &mut DatagramQueue| {
-            let mut record = Vec::new();
-            queue.send(3, &mut record);
-            assert!((1..=SEGMENT_BYTES).contains(&record.len()));
-            sent.append(&mut record);
-        };
-        for round in 0..=u8::MAX {
-            let body = alloc::vec![round; usize::from(round) * 61];
-            while queue.push(header, &body, BYTES_MAX).is_ok() {
-                queued.extend(Header::new(3, Kind::Node).encode(body.len()));
-                queued.extend(&body);
-            }
-            send(&mut queue);
-            assert!(!queue.is_empty() && queue.held_bytes() <= 4 * BYTES_MAX);
-        }
-        while !queue.is_empty() {
-            send(&mut queue);
-        }
-        assert!(sent == queued);
-        assert_eq!(queue.held_bytes(), 0);
     }
 
     #[test]

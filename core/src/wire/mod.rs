@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 
 pub use codec::DecodeError;
 
-use crate::transport::Priority;
+use crate::transport::{Link, Priority, SubmitError};
 use crate::{control, gossip, membership, raft};
 
 /// A message of the state machine.
@@ -31,11 +31,23 @@ pub enum Message {
 }
 
 /// The one table of messages. A row has the type code, which is frozen and never given out again,
-/// the message, and the priority it is sent with. Encoding, decoding and [`MESSAGES`] follow.
+/// the message, the priority it is sent with, and perhaps `OVERTAKES`. Encoding, decoding and
+/// [`MESSAGES`] follow.
 macro_rules! messages {
-    ($($part:ident($module:ident) { $($code:literal $name:ident $priority:ident;)* })*) => {
+    ($($part:ident($module:ident) {
+        $($code:literal $name:ident $priority:ident $($overtakes:ident)?;)*
+    })*) => {
         /// The type code and the name of every message.
         pub const MESSAGES: &[(u8, &str)] = &[$($(($code, stringify!($name)),)*)*];
+
+        /// Whether messages of a type overtake a backlog of their priority in a connection.
+        fn overtakes(code: u8) -> bool {
+            const OVERTAKES: bool = true;
+            match code {
+                $($($($code => $overtakes,)?)*)*
+                _ => false,
+            }
+        }
 
         impl Message {
             /// The priority it is sent with.
@@ -71,14 +83,14 @@ macro_rules! messages {
     };
 }
 
-// All of Raft is critical, entries too: the order of its messages is worth more than the wait of a
-// heartbeat behind an append. That has some 48 KiB, unless one entry alone is longer.
+// All of Raft is critical, entries too. A leader may queue megabytes of them, so a message
+// overtakes if a timeout waits for it and it need not follow those entries.
 messages! {
     Membership(membership) {
-        0x10 Ping Critical;
-        0x11 Ack Critical;
-        0x12 PingReq Critical;
-        0x13 Nack Critical;
+        0x10 Ping Critical OVERTAKES;
+        0x11 Ack Critical OVERTAKES;
+        0x12 PingReq Critical OVERTAKES;
+        0x13 Nack Critical OVERTAKES;
         0x14 Join Normal;
         0x15 JoinReply Normal;
         0x16 Gossip High;
@@ -87,22 +99,23 @@ messages! {
         0x19 JoinRejected High;
     }
     Raft(raft) {
-        0x20 PreVote Critical;
-        0x21 PreVoteReply Critical;
-        0x22 Vote Critical;
-        0x23 VoteReply Critical;
+        0x20 PreVote Critical OVERTAKES;
+        0x21 PreVoteReply Critical OVERTAKES;
+        0x22 Vote Critical OVERTAKES;
+        0x23 VoteReply Critical OVERTAKES;
         0x24 Append Critical;
-        0x25 AppendReply Critical;
+        0x25 AppendReply Critical OVERTAKES;
         0x26 TimeoutNow Critical;
         0x27 InstallSnapshot Critical;
-        0x28 SnapshotReply Critical;
-        0x29 ReadIndex Critical;
-        0x2a ReadIndexReply Critical;
+        0x28 SnapshotReply Critical OVERTAKES;
+        0x29 ReadIndex Critical OVERTAKES;
+        0x2a ReadIndexReply Critical OVERTAKES;
         0x2b LeaderStepDown Critical;
         0x2c NewLog Critical;
         0x2d NewLogReply Critical;
         0x2e VoterQuery Critical;
         0x2f VoterInfo Critical;
+        0x50 Heartbeat Critical OVERTAKES;
     }
     Control(control) {
         0x30 Forward High;
@@ -115,6 +128,22 @@ messages! {
         0x41 PartHashes High;
         0x42 Summary High;
         0x43 Updates High;
+    }
+}
+
+/// Queues an encoded message in a connection, ahead of a backlog if its type overtakes.
+///
+/// # Errors
+/// [`SubmitError`]: nothing was queued.
+pub fn submit(
+    link: &mut Link,
+    priority: Priority,
+    code: u8,
+    body: &[u8],
+) -> Result<(), SubmitError> {
+    match overtakes(code) {
+        true => link.submit_overtaking(priority, code, body),
+        false => link.submit(priority, code, body),
     }
 }
 

@@ -332,6 +332,7 @@ impl Model for Explorer {
 pub(crate) fn leader_in(envelope: &Envelope) -> Option<(Term, NodeId)> {
     match &envelope.message {
         Message::Append(append) => Some((append.term, envelope.from)),
+        Message::Heartbeat(heartbeat) => Some((heartbeat.term, envelope.from)),
         Message::PreVote(_)
         | Message::PreVoteReply(_)
         | Message::Vote(_)
@@ -359,6 +360,7 @@ pub(crate) fn vote_in(envelope: &Envelope) -> Option<(NodeId, Term, NodeId)> {
         Message::PreVote(_)
         | Message::PreVoteReply(_)
         | Message::Append(_)
+        | Message::Heartbeat(_)
         | Message::AppendReply(_)
         | Message::InstallSnapshot(_)
         | Message::SnapshotReply(_)

@@ -209,6 +209,15 @@ fn election_messages() -> Vec<(&'static str, u8, raft::Message)> {
             0x2b,
             M::LeaderStepDown(LeaderStepDown { term, rank: 1 }),
         ),
+        (
+            "heartbeat",
+            0x50,
+            M::Heartbeat(raft::Heartbeat {
+                term,
+                round: 7,
+                commit: LogIndex(3),
+            }),
+        ),
         ("new-log", 0x2c, M::NewLog(NewLog { id: 9 })),
         ("new-log-reply", 0x2d, M::NewLogReply(known)),
         (
@@ -297,6 +306,11 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
         ("append-reply-matched", 0x25, reply(matched)),
         ("append-reply-conflict", 0x25, reply(conflict)),
         ("append-reply-syncing", 0x25, reply(AppendOutcome::Syncing)),
+        (
+            "append-reply-following",
+            0x25,
+            reply(AppendOutcome::Following),
+        ),
         ("install-snapshot", 0x27, install),
         ("snapshot-reply", 0x28, held),
         ("read-index", 0x29, ask),

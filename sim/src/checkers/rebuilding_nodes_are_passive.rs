@@ -61,6 +61,7 @@ impl Checker {
             Message::PreVote(_) | Message::Vote(_) => true,
             Message::Append(_)
             | Message::AppendReply(_)
+            | Message::Heartbeat(_)
             | Message::TimeoutNow(_)
             | Message::InstallSnapshot(_)
             | Message::SnapshotReply(_)

@@ -87,6 +87,7 @@ fn of_raft(message: &raft::Message) -> (&'static str, String) {
             let outcome = match m.outcome {
                 AppendOutcome::Matched { index } => format!("matched {index}"),
                 AppendOutcome::Syncing => "waits for its disk".to_string(),
+                AppendOutcome::Following => "follows".to_string(),
                 AppendOutcome::Conflict { index, term } => {
                     format!("conflict, at most {index} of term {term}")
                 }
@@ -109,6 +110,7 @@ fn of_raft(message: &raft::Message) -> (&'static str, String) {
             let index = index.unwrap_or_else(|| "refused".to_string());
             ("ReadIndexReply", format!("{}: {index}", m.number))
         }
+        M::Heartbeat(m) => ("Heartbeat", format!("term {}", m.term)),
         M::LeaderStepDown(m) => ("LeaderStepDown", format!("led term {}", m.term)),
         M::NewLog(m) => ("NewLog", format!("{:016x}", m.id)),
         M::NewLogReply(m) => {

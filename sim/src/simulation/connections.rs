@@ -7,7 +7,7 @@ use quorate_core::node::Event;
 use quorate_core::transport::{
     CONNECT_INTERVAL, CONNECT_TIMEOUT, Hello, Link, Priority, Traffic, TrafficOutput, VersionRange,
 };
-use quorate_core::wire::Message;
+use quorate_core::wire::{self, Message};
 
 use super::host::{PendingDial, host_at};
 use super::traffic::{MESSAGE_BYTES, SessionIds};
@@ -191,7 +191,7 @@ impl Simulation {
         self.scratch.clear();
         let code = message.encode(&mut self.scratch);
         // What a full queue refuses is lost, as the contract of `Send` allows.
-        let sent = from.link.submit(priority, code, &self.scratch);
+        let sent = wire::submit(&mut from.link, priority, code, &self.scratch);
         self.totals.messages += u64::from(sent.is_ok());
         if let (Err(_), Some(record)) = (&sent, &mut self.record) {
             record.refused((conn, end), message);

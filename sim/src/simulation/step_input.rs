@@ -151,6 +151,12 @@ fn read_message(from: NodeId, message: &Message) -> StepInput {
             matched: LogIndex(append.prev_index.0 + append.entries.len() as u64),
             commit: append.commit,
         },
+        Message::Raft(raft::Message::Heartbeat(heartbeat)) => StepInput::Append {
+            from,
+            term: heartbeat.term,
+            matched: LogIndex(0),
+            commit: heartbeat.commit,
+        },
         // A snapshot counts as a log that matches and is committed up to its index.
         Message::Raft(raft::Message::InstallSnapshot(install)) => StepInput::Append {
             from,

@@ -345,6 +345,7 @@ fn is_routine(message: &Message) -> bool {
         Message::Membership(M::Ping(_) | M::Ack(_) | M::Gossip(_)) => true,
         Message::Gossip(gossip::Message::Digest(_)) => true,
         Message::Raft(raft::Message::Append(m)) => m.entries.is_empty(),
+        Message::Raft(raft::Message::Heartbeat(_)) => true,
         Message::Raft(raft::Message::AppendReply(m)) => {
             !matches!(m.outcome, AppendOutcome::Conflict { .. })
         }

@@ -37,7 +37,9 @@ pub(super) fn is_ack_of(this: &TraceEvent, node: NodeId) -> bool {
 pub(super) fn is_append(this: &TraceEvent) -> bool {
     matches!(
         this.received(),
-        Some(Message::Raft(raft::Message::Append(_)))
+        Some(Message::Raft(
+            raft::Message::Append(_) | raft::Message::Heartbeat(_)
+        ))
     )
 }
 

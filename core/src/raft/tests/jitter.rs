@@ -228,6 +228,94 @@ fn leader_waits_up_to_a_second_for_a_follower_that_says_it_syncs() {
     }
 }
 
+/// The round of the last `Heartbeat` to node 2 until that time.
+fn heartbeat_until(raft: &mut Raft, until: u64) -> Option<u64> {
+    let mut last = None;
+    while due_ms(raft) <= until {
+        for output in do_step(raft, due_ms(raft), Input::Tick) {
+            if let Output::Send { to, message } = output
+                && let (2, Message::Heartbeat(heartbeat)) = (to.0, message)
+            {
+                last = Some(heartbeat.round);
+            }
+        }
+    }
+    last
+}
+
+/// A leader that has sent a long entry at 9010 ms.
+fn with_long_entry() -> Raft {
+    let mut raft = leading_connected();
+    answer_at(&mut raft, (1010..=9010).step_by(50));
+    do_step(&mut raft, 9010, propose([Payload::copy_from(&[0; 5000])]));
+    receive(&mut raft, 9011, 1, append_reply(1, 0, matched(2)));
+    raft
+}
+
+#[test]
+fn leader_keeps_its_quorum_by_heartbeats_until_a_long_entry_has_arrived() {
+    let (mut raft, mut round) = (with_long_entry(), 0);
+    for at in (9060..=12_010).step_by(50) {
+        round = heartbeat_until(&mut raft, at).unwrap();
+        receive(
+            &mut raft,
+            at,
+            2,
+            append_reply(1, round, AppendOutcome::Following),
+        );
+    }
+    assert_eq!(raft.commit(), LogIndex(1), "it has promised nothing");
+    receive(&mut raft, 12_010, 2, append_reply(1, round, matched(2)));
+    assert_eq!(raft.commit(), LogIndex(2));
+    assert_eq!(heartbeat_until(&mut raft, 12_200), None);
+}
+
+#[test]
+fn new_leader_overtakes_its_old_backlog_until_a_voter_answers() {
+    assert!(heartbeat_until(&mut leading(), 1100).is_some());
+}
+
+#[test]
+fn answers_to_heartbeats_do_not_hide_a_stalled_disk() {
+    let mut raft = with_long_entry();
+    receive(
+        &mut raft,
+        9020,
+        2,
+        append_reply(1, 1, AppendOutcome::Syncing),
+    );
+    for at in (9060..=9960).step_by(50) {
+        let round = heartbeat_until(&mut raft, at).unwrap();
+        receive(
+            &mut raft,
+            at,
+            2,
+            append_reply(1, round, AppendOutcome::Following),
+        );
+    }
+    assert_eq!(steps_down_at(&mut raft), 10_010);
+}
+
+#[test]
+fn heartbeat_commits_nothing_and_confirms_only_the_leader() {
+    let mut raft = with_long_entry();
+    for (from, term, is_followed) in [(2, 1, false), (2, 2, true), (3, 2, false), (3, 1, false)] {
+        let (term, round, commit) = (Term(term), 7, LogIndex(2));
+        let heartbeat = Message::Heartbeat(Heartbeat {
+            term,
+            round,
+            commit,
+        });
+        let (to, message) = (
+            NodeId(from),
+            append_reply(term.0, 7, AppendOutcome::Following),
+        );
+        let outputs = receive(&mut raft, 9020, from, heartbeat);
+        assert_eq!(outputs.contains(&Output::Send { to, message }), is_followed);
+        assert_eq!(raft.commit(), LogIndex(1));
+    }
+}
+
 /// The disks of a cluster often share their storage, so another leader would fare no better.
 #[test]
 fn late_answers_extend_the_quorum_check_if_the_own_disk_is_slow_too() {

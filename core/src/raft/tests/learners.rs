@@ -15,6 +15,7 @@ fn receiver(output: &Output) -> Option<NodeId> {
 #[test]
 fn voters_receive_every_heartbeat_and_learners_take_turns() {
     let mut raft = leading();
+    receive(&mut raft, 1000, 2, append_reply(1, 1, matched(1)));
     for learner in 4..=13 {
         do_step(&mut raft, 1000, Input::PeerUp { node: n(learner) });
         receive(&mut raft, 1000, learner, append_reply(1, 1, matched(1)));
@@ -38,6 +39,7 @@ fn voters_receive_every_heartbeat_and_learners_take_turns() {
 #[test]
 fn heartbeats_to_learners_are_spread_whatever_their_ids() {
     let mut raft = leading();
+    receive(&mut raft, 1000, 2, append_reply(1, 1, matched(1)));
     for learner in (5..=50).step_by(5) {
         do_step(&mut raft, 1000, Input::PeerUp { node: n(learner) });
         receive(&mut raft, 1000, learner, append_reply(1, 1, matched(1)));

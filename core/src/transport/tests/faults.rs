@@ -30,10 +30,10 @@ fn invalid_headers_are_rejected() {
     let cases = [
         ([2, 2, 0, 1], 1, 0, 0, UnknownFrame, "another version"),
         ([1, 0, 0, 0], 1, 0, 0, UnknownFrame, "no such kind"),
-        ([1, 14, 0, 0], 1, 0, 0, UnknownFrame, "no such kind"),
+        ([1, 16, 0, 0], 1, 0, 0, UnknownFrame, "no such kind"),
         ([1, 2, 4, 1], 1, 0, 0, UnknownFrame, "no such class"),
         (
-            [1, 2, 0, 1],
+            [1, 15, 0, 1],
             1,
             0,
             1,
@@ -106,6 +106,8 @@ fn invalid_headers_are_rejected() {
             "a credit with a long body",
         ),
         ([1, 1, 0, 0], 1, 0, 0, OutOfOrder, "a second hello"),
+        ([1, 14, 0, 0], 0, 0, 1, ImpossibleAck, "no bulk was sent"),
+        ([1, 15, 128, 0], 1, 0, 0, UnknownFrame, "overtakes in parts"),
         ([1, 3, 0, 0], 1, 0, 2, BrokenSequence, "a gap"),
         ([1, 3, 0, 0], 1, 0, u64::MAX, BrokenSequence, "a large gap"),
         (

@@ -112,11 +112,73 @@ fn gossip_passes_a_backlog_of_raft_but_nothing_passes_the_next_heartbeat() {
     a.send_node(Priority::High, 2, 100);
     assert_eq!(b.receive(&a.transmit()), []);
     assert_eq!(b.receive(&a.transmit()), [Event::Node(2, 100)]);
-    assert_eq!(b.receive(&a.transmit_all()), [Event::Node(1, 500_000)]);
+    assert_eq!(exchange(&mut a, &mut b).1, [Event::Node(1, 500_000)]);
 
     a.send_node(Priority::High, 2, 100);
     a.send_node(Priority::Critical, 1, 3);
     assert_eq!(b.receive(&a.transmit())[0], Event::Node(1, 3));
+}
+
+/// One end has sent what it may of a long message, and the other has read that.
+fn with_node_backlog() -> (End, End) {
+    let (mut a, mut b) = large_pair();
+    a.send_node(Priority::Critical, 1, 1 << 20);
+    let window = a.transmit_all();
+    assert_eq!(window.len(), 10 * SEGMENT_BYTES);
+    assert_eq!(b.receive(&window), []);
+    (a, b)
+}
+
+#[test]
+fn only_bulk_of_the_node_waits_for_the_window_and_is_acknowledged() {
+    let (mut a, mut b) = with_node_backlog();
+    a.send_node(Priority::High, 2, 100);
+    a.send(Priority::Low, b"host").unwrap();
+    let passed = b.receive(&a.transmit_all());
+    assert!(passed.contains(&Event::Node(2, 100)) && messages(&passed) == ["host"]);
+    assert_eq!(exchange(&mut a, &mut b).1, [Event::Node(1, 1 << 20)]);
+    for _ in 0..1000 {
+        a.send_node(Priority::Critical, 1, 1000);
+        assert_eq!(b.receive(&a.transmit_all()), [Event::Node(1, 1000)]);
+    }
+    assert_eq!(b.transmit_all(), []);
+}
+
+#[test]
+fn full_window_leaves_one_segment_to_each_other_class_of_the_node() {
+    let (mut a, _) = with_node_backlog();
+    a.send_node(Priority::High, 2, 100_000);
+    assert_eq!(a.transmit_all().len(), SEGMENT_BYTES);
+}
+
+#[test]
+fn short_message_overtakes_between_the_frames_of_a_long_one() {
+    let (mut a, mut b) = with_node_backlog();
+    a.send_node(Priority::Critical, 2, 10);
+    for (code, len) in [(3, 10), (4, 20_000)] {
+        (a.link
+            .submit_overtaking(Priority::Critical, code, &vec![0; len]))
+        .unwrap();
+    }
+    assert_eq!(b.receive(&a.transmit_all()), [Event::Node(3, 10)]);
+    let rest = [(1, 1 << 20), (2, 10), (4, 20_000)].map(|(code, len)| Event::Node(code, len));
+    assert_eq!(exchange(&mut a, &mut b).1, rest);
+}
+
+#[test]
+fn goodbye_follows_a_backlog_without_waiting_for_the_window() {
+    let (mut a, mut b) = with_node_backlog();
+    a.link.close();
+    let rest = [Event::Node(1, 1 << 20), Event::Closed(CloseReason::Goodbye)];
+    assert_eq!(b.receive(&a.transmit_all()), rest);
+}
+
+#[test]
+fn critical_flood_of_the_host_does_not_starve_its_node() {
+    let (mut a, mut b) = large_pair();
+    a.send(Priority::Critical, &vec![0; 500_000]).unwrap();
+    a.send_node(Priority::Normal, 2, 100);
+    assert_eq!(b.receive(&a.transmit()), [Event::Node(2, 100)]);
 }
 
 #[test]
