@@ -574,7 +574,7 @@ fn senders_get_room_in_the_order_in_which_they_came() {
         .to_vec();
     while !line.is_empty() {
         a.read_two();
-        assert!(!a.offer(1000), "a newcomer waits");
+        assert!(!a.offer(1000), "a new sender waits");
         // The last one asks first.
         for nth in (0..line.len()).rev() {
             assert_eq!(a.offer_at(line[nth], 1000), nth < 2);
