@@ -10,9 +10,11 @@
 //! * The window stays between [`WINDOW_MIN`] and [`WINDOW_MAX`].
 //! * A rate measured while the sender was application-limited can raise the estimate, never lower
 //!   it.
-//! * The shortest round trip expires after [`ROUND_TRIP_AGE`]. The window then shrinks to a quarter
+//! * The shortest round trip expires every [`ROUND_TRIP_AGE`]. The window then shrinks to a quarter
 //!   of what the path holds, so that the next measurement does not include a queue of our own. Half
 //!   would drain nothing, because `High` may send two windows.
+//! * All connections of a node do that at the same time, because they share its uplink. Otherwise
+//!   each would take the others' queue for part of the path, and the queue would grow each time.
 
 use core::time::Duration;
 
@@ -147,7 +149,7 @@ impl CongestionWindow {
         match self.probing_until {
             Some(until) if now >= until => self.probing_until = None,
             Some(_) => {}
-            None if now.since(self.round_trip_at) >= ROUND_TRIP_AGE => {
+            None if now >= expiry(self.round_trip_at) => {
                 let span = PROBE_SPAN.max(Duration::from_nanos(took.saturating_mul(2)));
                 self.probing_until = Some(now + span);
                 self.round_trip = Some(took);
@@ -174,6 +176,13 @@ impl CongestionWindow {
         };
         self.bytes = wanted.clamp(WINDOW_MIN, WINDOW_MAX);
     }
+}
+
+/// When a shortest round trip expires: at a multiple of [`ROUND_TRIP_AGE`], over a second later.
+fn expiry(measured_at: Time) -> Time {
+    let age = ROUND_TRIP_AGE.as_secs();
+    let earliest = measured_at.since(Time::ZERO).as_secs() + 2;
+    Time::ZERO + Duration::from_secs(earliest.next_multiple_of(age))
 }
 
 #[cfg(test)]
@@ -313,6 +322,22 @@ mod tests {
         path.run(35_000 * MS);
         let (queue, _) = path.run(39_000 * MS);
         assert!(queue < 30 * MS, "{queue} ns wait");
+    }
+
+    #[test]
+    fn queue_stays_short_if_connections_share_the_bottleneck() {
+        let mut paths = [1, 2500, 5000, 7500].map(|start| Path {
+            now: start * MS,
+            ..Path::new(12_500_000, MS)
+        });
+        let (mut busy_until, mut queue) = (0, 0);
+        while busy_until < 300_000 * MS {
+            let path = paths.iter_mut().min_by_key(|it| it.now).unwrap();
+            path.busy_until = busy_until;
+            queue = queue.max(path.run(path.now + 1).0);
+            busy_until = path.busy_until;
+        }
+        assert!(queue < 50 * MS, "{queue} ns wait");
     }
 
     #[test]
