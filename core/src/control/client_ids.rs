@@ -10,9 +10,10 @@
 //! uses very many ids, the dedup table evicts that holder's ids first. A pool numbers the requests
 //! of all its ids in one sequence, so one number tells the table which of them it may have evicted.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::id::{ClientId, NodeId, RequestId};
+use crate::id::{ClientId, LogIndex, NodeId, RequestId};
 use crate::sum::xxh3_of;
 
 /// Set in the ids of clients outside the cluster, and never in those of a node's pool. So an
@@ -24,6 +25,8 @@ const HOLDER: u64 = 0xffff << 48;
 const SHARED: u64 = 1 << 47;
 /// The bits of an id that number it within a pool.
 const SLOT: u64 = 0xffff;
+/// Ids that wait for their entries. More would crowd other clients out of the dedup table.
+const RESERVED_MAX: usize = 256;
 
 /// The number of an id within its pool.
 pub(super) fn slot_of(client: ClientId) -> u16 {
@@ -87,6 +90,8 @@ pub(super) struct ClientIdPool {
     base: u64,
     opened: u16,
     free: Vec<u16>,
+    /// Ids that are free once this node has applied an entry.
+    reserved: BTreeSet<(LogIndex, u16)>,
     last_request: RequestId,
 }
 
@@ -100,7 +105,11 @@ impl ClientIdPool {
     }
 
     /// A free client id and the next request number; `None` when 65 535 proposals are under way.
-    pub(super) fn take(&mut self) -> Option<(ClientId, RequestId)> {
+    pub(super) fn take(&mut self, applied: LogIndex) -> Option<(ClientId, RequestId)> {
+        while self.reserved.first().is_some_and(|(at, _)| *at <= applied) {
+            self.free
+                .extend(self.reserved.pop_first().map(|(_, slot)| slot));
+        }
         let slot = self.free.pop().or_else(|| {
             self.opened = self.opened.checked_add(1)?;
             Some(self.opened)
@@ -109,11 +118,15 @@ impl ClientIdPool {
         Some((ClientId(self.base | u64::from(slot)), self.last_request))
     }
 
-    /// Returns a client id to the pool. False for an id that is not from this pool.
-    pub(super) fn give_back(&mut self, client: ClientId) -> bool {
+    /// Returns a client id to the pool, for use once the entry `after` is applied. False for an id
+    /// that is not from this pool.
+    pub(super) fn give_back(&mut self, client: ClientId, after: Option<LogIndex>) -> bool {
         let slot = slot_of(client);
         let is_own = client.0 & !SLOT == self.base && (1..=self.opened).contains(&slot);
-        self.free.extend(is_own.then_some(slot));
+        match after.filter(|_| self.reserved.len() < RESERVED_MAX) {
+            Some(index) => self.reserved.extend(is_own.then_some((index, slot))),
+            None => self.free.extend(is_own.then_some(slot)),
+        }
         is_own
     }
 }
@@ -123,15 +136,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn node_that_applies_nothing_reserves_few_ids() {
+        let mut client_ids = ClientIdPool::new(NodeId(3), 0);
+        for index in 1..1000 {
+            let (client, _) = client_ids.take(LogIndex(0)).unwrap();
+            client_ids.give_back(client, Some(LogIndex(index)));
+        }
+        assert_eq!(usize::from(client_ids.opened), RESERVED_MAX + 1);
+    }
+
+    #[test]
     fn client_ids_are_reused_and_requests_grow() {
         let mut client_ids = ClientIdPool::new(NodeId(3), u64::MAX);
-        let (Some(a), Some(b)) = (client_ids.take(), client_ids.take()) else {
+        let (Some(a), Some(b)) = (client_ids.take(LogIndex(0)), client_ids.take(LogIndex(0)))
+        else {
             panic!("ids are free")
         };
         assert_ne!(a.0, b.0);
-        client_ids.give_back(a.0);
-        client_ids.give_back(ClientId(5));
-        let c = client_ids.take().unwrap();
+        client_ids.give_back(a.0, None);
+        client_ids.give_back(ClientId(5), None);
+        let c = client_ids.take(LogIndex(0)).unwrap();
         assert_eq!(c.0, a.0);
         assert!(c.1 > b.1 && b.1 > a.1);
     }
@@ -139,7 +163,7 @@ mod tests {
     #[test]
     fn ids_from_outside_are_never_those_of_a_node() {
         let mut client_ids = ClientIdPool::new(NodeId(3), u64::MAX);
-        let (own, _) = client_ids.take().unwrap();
+        let (own, _) = client_ids.take(LogIndex(0)).unwrap();
         let outside = outside_client("client-billing", 7);
         assert_eq!((own.0 >> 63, outside.0 >> 63), (0, 1));
         assert_ne!(outside, outside_client("client-billing", 8));
@@ -149,7 +173,7 @@ mod tests {
     #[test]
     fn every_node_has_a_pool_of_its_own_whatever_its_id() {
         for node in [0, 1 << 15, 1 << 16, 7 << 32, u64::MAX].map(NodeId) {
-            let (own, _) = ClientIdPool::new(node, 77 << 20).take().unwrap();
+            let (own, _) = ClientIdPool::new(node, 77 << 20).take(LogIndex(0)).unwrap();
             assert!(pool_of(own).is_some(), "{node}");
             assert!(may_use(node, own) && !may_use(NodeId(9), own), "{node}");
         }
@@ -157,7 +181,9 @@ mod tests {
 
     #[test]
     fn node_uses_no_ids_of_another_node() {
-        let (own, _) = ClientIdPool::new(NodeId(3), 77 << 20).take().unwrap();
+        let (own, _) = ClientIdPool::new(NodeId(3), 77 << 20)
+            .take(LogIndex(0))
+            .unwrap();
         let may = |node, client| may_use(NodeId(node), client);
         assert!(may(3, own) && !may(4, own));
         assert!(may(4, ClientId(7)) && may(4, outside_client("client-billing", 7)));
@@ -168,7 +194,8 @@ mod tests {
     #[test]
     fn only_nodes_with_large_ids_share_their_client_ids() {
         let nodes = [3, 3 + 0x7fff, 3 + 2 * 0x7fff].map(NodeId);
-        let [small, large, _] = nodes.map(|it| ClientIdPool::new(it, u64::MAX).take().unwrap().0);
+        let [small, large, _] =
+            nodes.map(|it| ClientIdPool::new(it, u64::MAX).take(LogIndex(0)).unwrap().0);
         assert_eq!(nodes.map(|it| may_use(it, small)), [true, false, false]);
         assert_eq!(nodes.map(|it| may_use(it, large)), [false, true, true]);
         assert!(is_of_one_node(small) && !is_of_one_node(large));
@@ -178,8 +205,8 @@ mod tests {
     fn client_ids_run_out_instead_of_wrapping() {
         let mut client_ids = ClientIdPool::new(NodeId(3), 0);
         for _ in 0..u16::MAX {
-            assert!(client_ids.take().is_some());
+            assert!(client_ids.take(LogIndex(0)).is_some());
         }
-        assert_eq!(client_ids.take(), None);
+        assert_eq!(client_ids.take(LogIndex(0)), None);
     }
 }

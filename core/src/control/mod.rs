@@ -428,7 +428,7 @@ impl Control {
             limit += INTERNAL_RESERVE;
         }
         if self.pending.len() < limit
-            && let Some(request) = request.or_else(|| self.client_ids.take())
+            && let Some(request) = request.or_else(|| self.client_ids.take(self.state.applied()))
         {
             self.propose(now, Some(ticket), Envelope::shared(request, command), out);
             return None;
@@ -446,7 +446,7 @@ impl Control {
             .any(|it| is_redundant(&command, &it.command));
         if self.leader == Some(self.me) && !is_repeated {
             self.stats.commands_proposed += 1;
-            if let Some(request) = self.client_ids.take() {
+            if let Some(request) = self.client_ids.take(self.state.applied()) {
                 self.propose(now, None, Envelope::shared(request, command), out);
             }
         }
@@ -724,7 +724,16 @@ impl Control {
 
     /// Answers the tickets of a proposal that has left `pending`.
     fn reply(&mut self, proposal: &Proposal, result: &ProposalResult, out: &mut Vec<Output>) {
-        let is_of_pool = self.client_ids.give_back(proposal.envelope.client);
+        // The host's machine replies when this node has the entry. A snapshot may bring it, and
+        // holds only the last reply of each client. So the pool reserves the id until then.
+        let awaited = match result {
+            ProposalResult::Applied {
+                index,
+                outcome: Ok(Effect::MachineCommandCommitted),
+            } => Some(*index).filter(|it| *it > self.state.applied()),
+            ProposalResult::Applied { .. } | ProposalResult::Unknown | ProposalResult::Busy => None,
+        };
+        let is_of_pool = self.client_ids.give_back(proposal.envelope.client, awaited);
         // For an id of the pool, `Superseded` means that the outcome was evicted: it is unknown.
         let result = match result {
             ProposalResult::Applied {
@@ -870,11 +879,51 @@ mod tests {
     }
 
     #[test]
+    fn client_id_is_not_reused_while_the_host_waits_for_the_reply_of_its_machine() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(OTHER)));
+        let client_of_entry = |control: &mut Control, index| {
+            let (ticket, request, command) = (Ticket(index), None, Command::Barrier);
+            step(
+                control,
+                1,
+                Input::Propose {
+                    ticket,
+                    request,
+                    command,
+                },
+            );
+            let (client, request, epoch) = control.pending.keys(|_| true)[0];
+            let (index, outcome) = (LogIndex(index), Ok(Effect::MachineCommandCommitted));
+            let message = Message::Answer(Answer {
+                client,
+                request,
+                epoch,
+                index,
+                outcome,
+            });
+            step(
+                control,
+                1,
+                Input::Received {
+                    from: OTHER,
+                    message,
+                },
+            );
+            client
+        };
+        let first = client_of_entry(&mut control, 1);
+        assert_ne!(client_of_entry(&mut control, 2), first);
+        commit(&mut control, 1, &envelope(1));
+        assert_eq!(client_of_entry(&mut control, 3), first);
+    }
+
+    #[test]
     fn waiting_proposals_are_forwarded_in_order_although_client_ids_are_reused() {
         let mut control = control();
         // The pool hands out the id that came back last, here the higher one.
-        for (client, _) in [(); 2].map(|()| control.client_ids.take().unwrap()) {
-            control.client_ids.give_back(client);
+        for (client, _) in [(); 2].map(|()| control.client_ids.take(LogIndex(0)).unwrap()) {
+            control.client_ids.give_back(client, None);
         }
         let commands = [Command::Barrier, Command::AdmitNode { node: OTHER }];
         for (ticket, command) in (1..).map(Ticket).zip(commands.clone()) {
