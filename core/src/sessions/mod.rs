@@ -34,6 +34,7 @@
 
 mod early;
 mod record;
+mod round_trips;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -50,12 +51,14 @@ pub use record::{
 use serde::{Deserialize, Serialize};
 
 use self::early::{EarlyCopies, ReceivedCopy};
+use self::round_trips::RoundTrips;
 use self::store::Store;
 use crate::control::SessionCommand;
 use crate::control::sessions::{Bucket, PLACED_MAX, Replica};
 use crate::id::{Epoch, NodeId, Peer, Ticket};
 use crate::payload::Payload;
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
+use crate::transport::Priority;
 
 /// Sessions of one bucket.
 pub const SESSIONS_MAX: usize = 4096;
@@ -71,7 +74,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 const NOT_OWNER_AGAIN: Duration = Duration::from_millis(20);
 /// A copy that the backup does not confirm is first retransmitted after this long.
 const COPY_AGAIN: Duration = Duration::from_millis(100);
-/// The longest pause before a request or a copy is retransmitted.
+/// The longest pause before a request or a copy is retransmitted, unless it waits in a queue.
 const AGAIN_MAX: Duration = Duration::from_secs(2);
 /// Copies for a new backup that are under way at a time. Those of fresh changes go at once.
 const COPIES_MAX: usize = 256;
@@ -182,6 +185,22 @@ pub enum Message {
     },
 }
 
+impl Message {
+    /// The priority it is sent with. Short answers overtake: behind the copies for the other
+    /// direction they would pause for so long that their receiver sends everything again.
+    #[must_use]
+    pub fn priority(&self) -> Priority {
+        match self {
+            Message::Copied { .. }
+            | Message::Answer {
+                answer: Answer::Saved,
+                ..
+            } => Priority::Critical,
+            Message::Ask { .. } | Message::Answer { .. } | Message::Copy { .. } => Priority::High,
+        }
+    }
+}
+
 /// What the machine receives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
@@ -216,7 +235,7 @@ pub enum Input {
 /// What the machine wants done.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
-    /// Send to another node. May be lost, but not overtaken by what is sent there later.
+    /// Send to another node. May be lost, but not overtaken by a later message of its priority.
     Send {
         /// The receiver.
         to: NodeId,
@@ -270,11 +289,23 @@ impl Status {
 /// The node that sent a request, and the request's number there.
 type Asker = (NodeId, Ticket);
 
+/// A request of this node's host that has no answer yet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Asking {
+    ask: Ask,
+    /// Since when it waits under the current placement.
+    since: Time,
+    /// When it was last sent; `None` unless it is on its way.
+    sent_at: Option<Time>,
+}
+
 /// The last change of a session, which the backup or the target does not have yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Copying {
     stamp: Stamp,
     /// When that change was first sent under the current placement.
+    since: Time,
+    /// When it was last sent.
     sent_at: Time,
     /// All changes that are not confirmed.
     changes: Vec<Stamp>,
@@ -310,13 +341,15 @@ pub struct Sessions {
     held: BTreeMap<u16, Store>,
     /// Copies that wait until this node applies the placement of their epoch.
     early: EarlyCopies,
-    /// Pending requests, each with the time since which it waits under the current placement.
-    asks: BTreeMap<Ticket, (Ask, Time)>,
+    asks: BTreeMap<Ticket, Asking>,
     ask_again: Timers<Ticket>,
+    ask_round_trips: RoundTrips,
     /// The earliest time for the next [`SessionCommand::Start`].
     propose_start_at: Time,
     copies: BTreeMap<SessionId, Copying>,
     copy_again: Timers<SessionId>,
+    /// Apart from those of requests, which include the wait for a lost copy.
+    copy_round_trips: RoundTrips,
     /// Copies for a new backup or a target that wait for their turn.
     queue: BTreeSet<SessionId>,
     /// Those that have had their turn and are not confirmed. Copies of fresh changes do not count:
@@ -350,9 +383,11 @@ impl Sessions {
             early: EarlyCopies::default(),
             asks: BTreeMap::new(),
             ask_again: Timers::default(),
+            ask_round_trips: RoundTrips::default(),
             propose_start_at: Time::ZERO,
             copies: BTreeMap::new(),
             copy_again: Timers::default(),
+            copy_round_trips: RoundTrips::default(),
             queue: BTreeSet::new(),
             dequeued: BTreeSet::new(),
             markers: BTreeMap::new(),
@@ -376,7 +411,12 @@ impl Sessions {
                 out.push(Output::Reply { ticket, answer });
             }
             Input::Ask { ticket, ask } => {
-                self.asks.insert(ticket, (ask, now));
+                let asking = Asking {
+                    ask,
+                    since: now,
+                    sent_at: None,
+                };
+                self.asks.insert(ticket, asking);
                 self.send_ask(now, ticket, out);
             }
             Input::Abandoned { ticket } => {
@@ -448,10 +488,16 @@ impl Sessions {
 
     fn on_tick(&mut self, now: Time, out: &mut Vec<Output>) {
         while let Some(ticket) = self.ask_again.fire(now) {
-            self.send_ask(now, ticket, out);
+            match self.is_ask_delayed(now, ticket) {
+                true => self.ask_again.set(ticket, now + ASK_AGAIN),
+                false => self.send_ask(now, ticket, out),
+            }
         }
         while let Some(session) = self.copy_again.fire(now) {
-            self.retransmit_copy(now, session, out);
+            match self.is_copy_delayed(now, session) {
+                true => self.copy_again.set(session, now + COPY_AGAIN),
+                false => self.retransmit_copy(now, session, out),
+            }
         }
         if self.move_timer.fire(now) {
             self.propose_switchover(now, out);
@@ -471,6 +517,10 @@ impl Sessions {
             }
             Message::Answer { number, answer } => {
                 if self.is_expected(from, number, &answer) {
+                    let asking = self.asks.get_mut(&number);
+                    if let Some(sent_at) = asking.and_then(|it| it.sent_at.take()) {
+                        self.ask_round_trips.on_answer(now, from, sent_at);
+                    }
                     self.on_answer(now, number, answer, out);
                 }
             }
@@ -496,6 +546,11 @@ impl Sessions {
                 stamp,
             } => {
                 if let Some(by) = self.receiver(session, epoch, self.me.node, from) {
+                    if let Some(copying) = self.copies.get(&session)
+                        && self.copy_again.moment(&session).is_some()
+                    {
+                        self.copy_round_trips.on_answer(now, from, copying.sent_at);
+                    }
                     self.on_copied(now, session, by, stamp, out);
                 }
             }
@@ -526,17 +581,18 @@ impl Sessions {
 
     /// Asks the owner, as this node knows it. Without an owner the request waits for the log.
     fn send_ask(&mut self, now: Time, ticket: Ticket, out: &mut Vec<Output>) {
-        let Some((ask, since)) = self.asks.get(&ticket) else {
+        let Some(asking) = self.asks.get_mut(&ticket) else {
             return;
         };
-        let bucket = self.buckets.get(&ask.session.bucket());
-        let again_at = bucket.map_or(now + ASK_AGAIN, |_| backoff(now, *since, ASK_AGAIN));
+        let bucket = self.buckets.get(&asking.ask.session.bucket());
+        let again_at = bucket.map_or(now + ASK_AGAIN, |_| backoff(now, asking.since, ASK_AGAIN));
         self.ask_again.set(ticket, again_at);
         if let Some(bucket) = bucket {
+            asking.sent_at = Some(now);
             let message = Message::Ask {
                 number: ticket,
                 since: bucket.owner.since,
-                ask: ask.clone(),
+                ask: asking.ask.clone(),
             };
             self.send(bucket.owner.peer.node, message, out);
         } else if self.buckets.is_empty() && now >= self.propose_start_at {
@@ -547,10 +603,22 @@ impl Sessions {
         }
     }
 
+    /// Whether a request or its answer probably waits in a queue.
+    fn is_ask_delayed(&self, now: Time, ticket: Ticket) -> bool {
+        if let Some(asking) = self.asks.get(&ticket)
+            && let Some(sent_at) = asking.sent_at
+            && let Some(bucket) = self.bucket(asking.ask.session.bucket())
+        {
+            let owner = bucket.owner.peer.node;
+            return !self.ask_round_trips.is_overdue(now, owner, sent_at);
+        }
+        false
+    }
+
     /// Only the node that was asked last answers, and it gives a session to the holder that asked.
     /// Any other answer is forged, or is meant for the previous boot of this node.
     fn is_expected(&self, from: NodeId, ticket: Ticket, answer: &Answer) -> bool {
-        self.asks.get(&ticket).is_some_and(|(ask, _)| {
+        self.asks.get(&ticket).is_some_and(|Asking { ask, .. }| {
             let bucket = self.bucket(ask.session.bucket());
             bucket.is_some_and(|it| it.owner.peer.node == from)
                 && !matches!(answer, Answer::Held(record) if record.holder != ask.holder)
@@ -560,7 +628,7 @@ impl Sessions {
     fn on_answer(&mut self, now: Time, ticket: Ticket, answer: Answer, out: &mut Vec<Output>) {
         if answer == Answer::NotOwner {
             // One of the two has not applied the placement yet.
-            if let Some((_, since)) = self.asks.get(&ticket) {
+            if let Some(Asking { since, .. }) = self.asks.get(&ticket) {
                 self.ask_again
                     .set(ticket, backoff(now, *since, NOT_OWNER_AGAIN));
             }
@@ -632,29 +700,40 @@ impl Sessions {
     /// Sends the last change of a session to the replicas that lack it.
     fn send_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
         if let Some(copying) = self.copies.get_mut(&session) {
-            copying.sent_at = now;
+            copying.since = now;
             self.retransmit_copy(now, session, out);
         }
     }
 
     /// The same, without starting the backoff anew.
     fn retransmit_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
+        let record = self.record(session).cloned();
         if let Some(bucket) = self.own_bucket(session)
-            && let Some(copying) = self.copies.get(&session)
+            && let Some(copying) = self.copies.get_mut(&session)
         {
+            copying.sent_at = now;
             for receiver in bucket.receivers().filter(|it| !copying.is_at([*it])) {
                 let message = Message::Copy {
                     epoch: bucket.epoch,
                     session,
                     stamp: copying.stamp,
-                    record: self.record(session).cloned(),
+                    record: record.clone(),
                 };
                 let to = receiver.peer.node;
                 out.push(Output::Send { to, message });
             }
-            let again_at = backoff(now, copying.sent_at, COPY_AGAIN);
+            let again_at = backoff(now, copying.since, COPY_AGAIN);
             self.copy_again.set(session, again_at);
         }
+    }
+
+    /// Whether a copy or its confirmation probably waits in a queue, for all replicas.
+    fn is_copy_delayed(&self, now: Time, session: SessionId) -> bool {
+        let copy = self.own_bucket(session).zip(self.copies.get(&session));
+        copy.is_some_and(|(bucket, copying)| {
+            let is_overdue = |to| self.copy_round_trips.is_overdue(now, to, copying.sent_at);
+            (bucket.receivers()).all(|it| copying.is_at([it]) || !is_overdue(it.peer.node))
+        })
     }
 
     /// Sends queued copies until [`COPIES_MAX`] of them are in flight.
@@ -889,7 +968,7 @@ impl Sessions {
         self.send_markers(now, out);
         self.send_queued(now, out);
         let mut affected = Vec::new();
-        for (ticket, (ask, since)) in &mut self.asks {
+        for (ticket, Asking { ask, since, .. }) in &mut self.asks {
             let number = ask.session.bucket();
             if changed.contains(&number) {
                 *since = now;

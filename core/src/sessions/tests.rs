@@ -1024,3 +1024,56 @@ fn owner_and_backup_have_every_saved_change_while_a_bucket_moves() {
     }
     assert!(moves > 100 && saves > 1000, "{moves} moves, {saves} saves");
 }
+
+/// A node opens 100 sessions at once, and each link carries one message of each priority in 20 ms.
+/// Returns when all are open, in milliseconds, and how many messages were sent.
+fn open_over_slow_links(node: u64, lost: Option<usize>) -> (u128, usize) {
+    let mut cluster = Cluster::new();
+    for number in 1..=100 {
+        let session = SessionId(number.into());
+        cluster.step(
+            node,
+            ask_input(number, session, holder(node, 1), Request::Open),
+        );
+    }
+    let mut carried = 0;
+    while cluster.answers.len() < 100 {
+        assert!(cluster.now < Time::from_millis(60_000));
+        cluster.now = cluster.now + Duration::from_millis(20);
+        let mut busy = BTreeSet::new();
+        let all = core::mem::take(&mut cluster.messages).into_iter();
+        let arrived;
+        (arrived, cluster.messages) =
+            all.partition(|(from, to, it)| busy.insert((*from, *to, it.priority())));
+        for (from, to, message) in arrived {
+            carried += 1;
+            if Some(carried) != lost {
+                cluster.step(to.0, Input::Received { from, message });
+            }
+        }
+        (1..=3).for_each(|node| cluster.step(node, Input::Tick));
+    }
+    (
+        cluster.now.since(Time::ZERO).as_millis(),
+        carried + cluster.messages.len(),
+    )
+}
+
+#[test]
+fn requests_and_copies_that_wait_in_a_queue_are_sent_once() {
+    assert_eq!(open_over_slow_links(1, None), (2020, 200), "at the owner");
+    assert_eq!(open_over_slow_links(3, None), (2060, 400));
+}
+
+#[test]
+fn message_that_is_lost_in_a_queue_is_sent_again_soon_after_it_has_drained() {
+    for (node, sent) in [(1, 201), (3, 401)] {
+        let (took, all) = open_over_slow_links(node, Some(1));
+        assert!(took <= 3100 && all == sent, "{took} ms, {all} messages");
+    }
+}
+
+#[test]
+fn confirmations_do_not_wait_behind_the_requests_of_the_backup() {
+    assert_eq!(open_over_slow_links(2, None).1, 400);
+}

@@ -18,6 +18,7 @@ use quorate_core::payload::Payload;
 use quorate_core::sessions::{self, Sessions};
 use quorate_core::time::{Deadline, Time};
 use quorate_core::transaction::{self, Transactions};
+use quorate_core::transport::Priority;
 use quorate_core::wire::codec;
 
 use super::{PROBE, ServiceEvent};
@@ -322,7 +323,7 @@ impl<S: Runtime> Task<S> {
                 transaction::Output::Send { to, message } => {
                     let mut body = vec![TRANSACTIONS];
                     codec::encode(&message, &mut body);
-                    self.send(to, &body);
+                    self.send(to, Priority::High, &body);
                 }
                 transaction::Output::Propose(command) => self.decide(command),
                 transaction::Output::Reply { ticket, outcome } => {
@@ -350,7 +351,7 @@ impl<S: Runtime> Task<S> {
                 sessions::Output::Send { to, message } => {
                     let mut body = vec![SESSIONS];
                     codec::encode(&message, &mut body);
-                    self.send(to, &body);
+                    self.send(to, message.priority(), &body);
                 }
                 sessions::Output::Propose(command) => {
                     self.propose(Logged::Sessions(command), |_| None);
@@ -425,9 +426,12 @@ impl<S: Runtime> Task<S> {
         });
     }
 
-    fn send(&mut self, to: NodeId, body: &[u8]) {
+    fn send(&mut self, to: NodeId, priority: Priority, body: &[u8]) {
         if let Some(peer) = self.context.directory.connected(to) {
-            let _repeated_later = peer.send_service_once(body);
+            let _repeated_later = match priority == Priority::High {
+                true => peer.send_service_once(body),
+                false => peer.send_service(priority, body),
+            };
             return;
         }
         let now = self.context.runtime.now();

@@ -303,8 +303,12 @@ impl Simulation {
             let (now, body) = (process.clock.at(self.now), &mut self.scratch);
             body.clear();
             codec::encode(message, body);
+            let priority = match message {
+                Message::Session(message) => message.priority(),
+                Message::Transaction(_) => Priority::High,
+            };
             let message = Outgoing::Service { body };
-            let _repeated_later = traffic.session.submit(now, Priority::High, message);
+            let _repeated_later = traffic.session.submit(now, priority, message);
         }
         self.flush(conn, end);
     }
