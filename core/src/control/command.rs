@@ -225,7 +225,8 @@ pub enum Command {
 
 impl Command {
     /// Whether the command manages the cluster. It then has extra room at its proposer and at the
-    /// leader, because the host's commands may fill the normal room, or wait for it.
+    /// leader, because the host's commands may fill the normal room, or wait for it. Each command
+    /// that changes a role or a lease must be one: a renewal may skip the others (`raft::reads`).
     pub(crate) fn is_internal(&self) -> bool {
         match self {
             Command::GrantRole { .. }

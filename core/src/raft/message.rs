@@ -228,9 +228,9 @@ pub enum AppendOutcome {
 pub struct Heartbeat {
     /// The leader's term.
     pub term: Term,
-    /// That of the ordinary heartbeat, which is sent with this one and waits its turn.
+    /// Repeated in the answer. An ordinary heartbeat that is sent with this one has the same.
     pub round: u64,
-    /// The leader's commit index, for a node that rebuilds. Nobody commits by it: logs may differ.
+    /// The leader's commit index. It applies only to a log that ends with an entry of `term`.
     pub commit: LogIndex,
 }
 
@@ -274,9 +274,20 @@ pub struct ReadIndex {
     pub boot: u64,
     /// The sender's number for this read, unique in its boot.
     pub number: u64,
-    /// It renews the lease of the sender's roles, so the reads of hosts must not crowd it out. The
-    /// leader waits only for such leases: no other request may renew one.
-    pub is_renewal: bool,
+    /// What the read is for.
+    pub purpose: ReadPurpose,
+}
+
+/// Why a node asks for a read index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ReadPurpose {
+    /// Its host reads.
+    Read,
+    /// It renews the lease of its roles, so the reads of hosts must not crowd it out. The leader
+    /// waits only for such leases: no other request may renew one.
+    Renewal,
+    /// It finds out whether a renewal would end in time. This renews nothing on either side.
+    RenewalTest,
 }
 
 /// The answer to [`ReadIndex`].

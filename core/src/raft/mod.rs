@@ -69,8 +69,8 @@ use eligibility::Eligibility;
 use log::Log;
 pub use message::{
     Append, AppendOutcome, AppendReply, Entry, Heartbeat, InstallSnapshot, LeaderStepDown, Message,
-    NewLog, NewLogReply, PreVote, PreVoteReply, ReadIndex, ReadIndexReply, SnapshotReply,
-    TimeoutNow, Vote, VoteReply, VoterInfo, VoterQuery,
+    NewLog, NewLogReply, PreVote, PreVoteReply, ReadIndex, ReadIndexReply, ReadPurpose,
+    SnapshotReply, TimeoutNow, Vote, VoteReply, VoterInfo, VoterQuery,
 };
 pub use notice::{Cause, Notice, PeerFault, Stats, TransferCause, TransferRefused};
 use reads::PendingReads;
@@ -169,7 +169,8 @@ pub enum Input {
         /// The encoded commands, one for each entry.
         data: Vec<Payload>,
     },
-    /// Append an internal command of the cluster: it has room that writes may not use.
+    /// Append an internal command of the cluster: it has room that writes may not use. No other
+    /// proposal may change a role, since a lease need not wait for those.
     ProposeInternal {
         /// The encoded command.
         data: Payload,

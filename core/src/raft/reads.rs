@@ -20,6 +20,9 @@
 //! * I2. Each read is answered once: with its index, or with a refusal when the leader steps down
 //!   or, after [`READ_TIMEOUT_FACTOR`] election timeouts, at the next quorum check: a majority
 //!   that answers need not be able to write, and then the leader's first entry is not committed.
+//! * I3. The lease of a role depends only on internal entries. So a node that is receiving long
+//!   entries need not wait for later ones: a burst of writes would otherwise end its lease. One
+//!   that lags by 200 to 400 heartbeats does lose it, since its host may need the log.
 //!
 //! A read costs a round trip and depends on no clock, unless the host trusts its clocks: then the
 //! leader answers by a lease. Concurrent reads share the round trip: a read sets the leader's
@@ -32,7 +35,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::replication::LeaderState;
-use super::{Config, Message, Output, Raft, RaftState, ReadIndex, ReadIndexReply};
+use super::{Config, Message, Output, Raft, RaftState, ReadIndex, ReadIndexReply, ReadPurpose};
 use crate::id::{LogIndex, NodeId, Ticket};
 use crate::time::{Deadline, Time, Wake};
 
@@ -41,6 +44,9 @@ const READS_MAX: usize = 4096;
 
 /// A read waits at most this many times the longest election timeout; at the leader one time more.
 const READ_TIMEOUT_FACTOR: u32 = 4;
+
+/// The holder of a role may lag by this many heartbeat intervals, and not by twice as many.
+const HOLDER_LAG_HEARTBEATS: u64 = 200;
 
 /// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -52,11 +58,11 @@ pub(super) enum Reader {
 }
 
 impl Reader {
-    /// The node whose lease this read renews, if it does.
-    fn renews(self, me: NodeId) -> Option<NodeId> {
+    /// The node whose lease this read is for, if any.
+    fn lease_of(self, me: NodeId) -> Option<NodeId> {
         match self {
             Reader::Host(ticket) => (ticket == Ticket::LEASE).then_some(me),
-            Reader::Peer(node, ask) => ask.is_renewal.then_some(node),
+            Reader::Peer(node, ask) => (ask.purpose != ReadPurpose::Read).then_some(node),
         }
     }
 
@@ -82,7 +88,7 @@ impl Reader {
 pub(super) struct Read {
     reader: Reader,
     came: Time,
-    /// The number of the last message sent before it came, and the commit index then; `None` until
+    /// The number of the last message sent before it came, and the read index then; `None` until
     /// an entry of the leader's own term is committed.
     asked: Option<(u64, LogIndex)>,
 }
@@ -99,7 +105,7 @@ impl Raft {
     pub(super) fn on_read_index(&mut self, now: Time, from: NodeId, ask: ReadIndex) {
         if from != self.me {
             if let RaftState::Leader(state) = &mut self.state
-                && ask.is_renewal
+                && ask.purpose == ReadPurpose::Renewal
             {
                 state.last_renewals.insert(from, now);
             }
@@ -110,19 +116,20 @@ impl Raft {
     /// Finds out whether this node still leads, and determines the read index.
     fn confirm(&mut self, now: Time, reader: Reader) {
         let is_settled = self.has_committed_in_term();
+        let index = self.read_index(now, reader);
         if is_settled && self.has_lease(now) {
             self.stats.reads_by_lease += 1;
-            return self.out.push(reader.answer(Ok(self.commit)));
+            return self.out.push(reader.answer(Ok(index)));
         }
         let RaftState::Leader(state) = &mut self.state else {
             return self.out.push(reader.answer(Err(Unconfirmed::NoLeader)));
         };
         let mut beyond = state.reads.iter().skip(READS_MAX);
-        let waits_already = |node| beyond.any(|it| it.reader.renews(self.me) == Some(node));
-        if state.reads.len() >= READS_MAX && reader.renews(self.me).is_none_or(waits_already) {
+        let waits_already = |node| beyond.any(|it| it.reader.lease_of(self.me) == Some(node));
+        if state.reads.len() >= READS_MAX && reader.lease_of(self.me).is_none_or(waits_already) {
             return self.out.push(reader.answer(Err(Unconfirmed::TooManyReads)));
         }
-        let (came, asked) = (now, is_settled.then_some((state.round, self.commit)));
+        let (came, asked) = (now, is_settled.then_some((state.round, index)));
         state.reads.push_back(Read {
             reader,
             came,
@@ -133,6 +140,20 @@ impl Raft {
         } else if is_settled {
             state.read_check.set(now);
         }
+    }
+
+    /// The last entry that a read must see, at a leader that knows the latest commit index (I3).
+    fn read_index(&self, now: Time, reader: Reader) -> LogIndex {
+        if let RaftState::Leader(state) = &self.state
+            && let Reader::Peer(node, ask) = reader
+            && ask.purpose != ReadPurpose::Read
+            && let Some(progress) = state.followers.get(&node)
+            && progress.long_round.is_some()
+            && progress.is_reachable(now, self.config.election_timeout_max * READ_TIMEOUT_FACTOR)
+        {
+            return self.commit.min(state.renewal_index);
+        }
+        self.commit
     }
 
     /// The first entry of the term is committed: what waited for it is asked for now.
@@ -169,6 +190,14 @@ impl Raft {
 }
 
 impl LeaderState {
+    /// Called at each heartbeat: a renewal also needs what was committed long ago (I3).
+    pub(super) fn advance_renewal_index(&mut self, commit: LogIndex) {
+        if self.heartbeats.is_multiple_of(HOLDER_LAG_HEARTBEATS) {
+            self.renewal_index = self.renewal_index.max(self.next_renewal_index);
+            self.next_renewal_index = commit;
+        }
+    }
+
     /// Refuses the reads that have waited for too long (I2). The oldest is first.
     pub(super) fn expire_reads(&mut self, now: Time, config: &Config, out: &mut Vec<Output>) {
         let timeout = config.election_timeout_max * READ_TIMEOUT_FACTOR;
@@ -326,19 +355,9 @@ struct PendingRead {
     ticket: Ticket,
     number: u64,
     came: Time,
-    is_renewal: bool,
+    purpose: ReadPurpose,
     /// What it must see, once the leader has answered.
     index: Option<LogIndex>,
-}
-
-impl PendingRead {
-    fn request(&self, boot: u64) -> Message {
-        Message::ReadIndex(ReadIndex {
-            boot,
-            number: self.number,
-            is_renewal: self.is_renewal,
-        })
-    }
 }
 
 /// The pending reads of a node that does not lead (Raft thesis §6.4): it asks the leader for an
@@ -350,12 +369,9 @@ impl PendingRead {
 ///   when another one or nobody leads or the connection to it breaks before it has answered, or
 ///   after `READ_TIMEOUT_FACTOR` election timeouts. What the leader has confirmed stays valid when
 ///   it steps down.
-/// * F3. A node that lacked the entries for a read asks for no later one until it has them, since
-///   the later one needs them, too. The leader takes each request for a renewal as granted, so a
-///   node that cannot follow the log would otherwise keep an exclusive role that it cannot serve.
-/// * F4. After a renewal without an answer, a node first tests the path with an ordinary request,
-///   which renews nothing on either side. Otherwise one whose answers all come too late would keep
-///   its exclusive roles, too.
+/// * F3. After a renewal that timed out, a node renews again only when a test has ended in time.
+///   The leader takes each request for a renewal as granted. So a node whose answers or entries
+///   all come too late would otherwise keep an exclusive role that it cannot serve.
 ///
 /// Deliberately absent: a second request when no answer comes. The host repeats a refused read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -365,10 +381,8 @@ pub(super) struct PendingReads {
     last: u64,
     /// In the order in which they came.
     open: VecDeque<PendingRead>,
-    /// The index that a read has waited for in vain, until it is committed here (F3).
-    missed: Option<LogIndex>,
-    /// The last read for a lease got no answer in time (F4).
-    is_leader_slow: bool,
+    /// A read for a lease has timed out, and no test has passed since (F3).
+    is_late: bool,
 }
 
 impl Raft {
@@ -381,18 +395,26 @@ impl Raft {
         let pending_reads = &mut self.pending_reads;
         let boot = *pending_reads.boot.get_or_insert_with(|| random.word());
         pending_reads.last += 1;
-        let read = PendingRead {
-            ticket,
-            number: pending_reads.last,
-            came: now,
-            is_renewal: ticket == Ticket::LEASE && !pending_reads.is_leader_slow,
-            index: None,
+        let number = pending_reads.last;
+        let purpose = match ticket {
+            Ticket::LEASE if pending_reads.is_late => ReadPurpose::RenewalTest,
+            Ticket::LEASE => ReadPurpose::Renewal,
+            _ => ReadPurpose::Read,
         };
-        pending_reads.open.push_back(read);
+        pending_reads.open.push_back(PendingRead {
+            ticket,
+            number,
+            came: now,
+            purpose,
+            index: None,
+        });
         self.stats.reads_by_leader += 1;
-        if pending_reads.missed.is_none() {
-            self.send(leader, read.request(boot));
-        }
+        let request = ReadIndex {
+            boot,
+            number,
+            purpose,
+        };
+        self.send(leader, Message::ReadIndex(request));
     }
 
     pub(super) fn on_read_index_reply(&mut self, from: NodeId, reply: &ReadIndexReply) {
@@ -405,9 +427,7 @@ impl Raft {
         let Some(at) = open.iter().position(unanswered) else {
             return;
         };
-        let is_test = open[at].ticket == Ticket::LEASE && !open[at].is_renewal;
-        self.pending_reads.is_leader_slow &= !is_test;
-        let Some(index) = reply.index.filter(|_| !is_test) else {
+        let Some(index) = reply.index else {
             let (ticket, why) = (open[at].ticket, Unconfirmed::ByLeader);
             open.remove(at);
             return self.out.push(Output::ReadRefused { ticket, why });
@@ -418,22 +438,17 @@ impl Raft {
 
     /// More is committed, or the leader has answered.
     pub(super) fn answer_pending_reads(&mut self) {
-        let commit = self.commit;
-        let PendingReads {
-            boot, open, missed, ..
-        } = &mut self.pending_reads;
-        if missed.take_if(|index| *index <= commit).is_some()
-            && let (Some(to), Some(boot)) = (self.leader, *boot)
-        {
-            for read in open.iter().filter(|it| it.index.is_none()) {
-                let message = read.request(boot);
-                self.out.push(Output::Send { to, message });
-            }
-        }
+        let PendingReads { open, is_late, .. } = &mut self.pending_reads;
         open.retain(|it| match it.index {
-            Some(index) if index <= commit => {
-                let ticket = it.ticket;
-                self.out.push(Output::Readable { ticket, index });
+            Some(index) if index <= self.commit => {
+                let is_test = it.purpose == ReadPurpose::RenewalTest;
+                *is_late &= !is_test;
+                let answer = if is_test {
+                    Err(Unconfirmed::ByLeader)
+                } else {
+                    Ok(index)
+                };
+                self.out.push(Reader::Host(it.ticket).answer(answer));
                 false
             }
             Some(_) | None => true,
@@ -442,9 +457,7 @@ impl Raft {
 
     /// The leader that was asked will not answer (F2).
     pub(super) fn drop_unconfirmed_reads(&mut self, why: Unconfirmed) {
-        // That leader may have named an index that does not exist.
-        self.pending_reads.missed = None;
-        self.pending_reads.is_leader_slow = false;
+        self.pending_reads.is_late = false;
         self.pending_reads.open.retain(|it| {
             if it.index.is_none() {
                 let ticket = it.ticket;
@@ -458,11 +471,9 @@ impl Raft {
     pub(super) fn expire_pending_reads(&mut self, now: Time) {
         while let Some(due) = self.pending_reads_deadline()
             && due.at <= now
-            && let Some(PendingRead { ticket, index, .. }) = self.pending_reads.open.pop_front()
+            && let Some(PendingRead { ticket, .. }) = self.pending_reads.open.pop_front()
         {
-            let reads = &mut self.pending_reads;
-            reads.missed = reads.missed.or(index);
-            reads.is_leader_slow |= ticket == Ticket::LEASE && reads.missed.is_none();
+            self.pending_reads.is_late |= ticket == Ticket::LEASE;
             let why = Unconfirmed::Late;
             self.out.push(Output::ReadRefused { ticket, why });
         }

@@ -12,7 +12,8 @@
 //! slow disk from a failed network.
 //!
 //! An entry of 1 MiB can take longer to arrive than an election timeout. While such a message is on
-//! its way, the leader also sends a [`Heartbeat`], which overtakes it in the connection.
+//! its way, the leader also sends a [`Heartbeat`], which overtakes it in the connection. It
+//! confirms reads and carries the commit index, so a voter's read waits for no uncommitted entry.
 //!
 //! Voters get every heartbeat, because elections and leases depend on it. A learner with an
 //! up-to-date log needs only one in `learner_heartbeat_divisor`, or fewer where more than
@@ -70,6 +71,10 @@ pub(super) struct LeaderState {
     pub(super) read_check: Timer,
     /// When each other node last asked to renew its lease; kept also of those that are gone.
     pub(super) last_renewals: BTreeMap<NodeId, Time>,
+    /// What every renewal must see, once it is committed. Only ordinary proposals of this term
+    /// follow it.
+    pub(super) renewal_index: LogIndex,
+    pub(super) next_renewal_index: LogIndex,
     /// The leadership transfer under way.
     pub(super) transfer: Option<Transfer>,
     /// A leader that should not lead transfers leadership only after this: the last target did not
@@ -197,17 +202,14 @@ impl SendContext<'_> {
         }
     }
 
-    fn send_heartbeat(&mut self, to: NodeId, progress: &mut Progress) {
-        self.send(to, progress, false);
-        if progress.long_round.is_some() {
-            let (term, round, commit) = (self.term, *self.round, self.commit);
-            let message = Message::Heartbeat(Heartbeat {
-                term,
-                round,
-                commit,
-            });
-            self.out.push(Output::Send { to, message });
-        }
+    /// Sends a [`Heartbeat`], which does not wait behind long messages.
+    fn overtake(&mut self, to: NodeId) {
+        let message = Message::Heartbeat(Heartbeat {
+            term: self.term,
+            round: *self.round,
+            commit: self.commit,
+        });
+        self.out.push(Output::Send { to, message });
     }
 
     /// Sends only the commit index. The follower does not answer.
@@ -287,6 +289,7 @@ impl Raft {
             let interval = self.config.heartbeat_interval;
             state.heartbeat.set(now + interval);
             state.heartbeats += 1;
+            state.advance_renewal_index(self.commit);
             state.lease.on_heartbeat(state.round, now);
             let last_index = self.log.last_index();
             self.jitter.check_disk(now, state.matched, last_index);
@@ -326,7 +329,10 @@ impl Raft {
             };
             let has_turn = nth.is_multiple_of(turns) || progress.gets_every_heartbeat(now);
             if has_turn || context.voters.contains(to) {
-                context.send_heartbeat(to, progress);
+                context.send(to, progress, false);
+                if progress.long_round.is_some() {
+                    context.overtake(to);
+                }
             }
         }
     }
@@ -334,7 +340,13 @@ impl Raft {
     /// Sends each voter a message without entries. The answers confirm reads.
     pub(super) fn send_to_voters(&mut self) {
         self.for_each_follower(|context, to, progress| {
-            if context.voters.contains(to) {
+            if !context.voters.contains(to) {
+                return;
+            }
+            if progress.long_round.is_some() {
+                *context.round += 1;
+                context.overtake(to);
+            } else {
                 context.send(to, progress, false);
             }
         });
@@ -474,12 +486,12 @@ impl Raft {
 
     /// Appends one entry of the current term.
     pub(super) fn append_own(&mut self, now: Time, data: Payload, voters: Option<Voters>) {
-        self.put_own(data, voters);
+        self.put_own(data, voters, true);
         self.persist_own(now, self.log.last_index());
     }
 
     /// Puts an entry of the current term into the log; `persist_own` must follow.
-    fn put_own(&mut self, data: Payload, voters: Option<Voters>) {
+    fn put_own(&mut self, data: Payload, voters: Option<Voters>, is_internal: bool) {
         let entry = Entry {
             term: self.term,
             index: self.log.last_index().next(),
@@ -488,6 +500,9 @@ impl Raft {
         };
         let bytes = log::size_of(&entry);
         self.uncommitted_bytes = self.uncommitted_bytes.saturating_add(bytes);
+        if is_internal && let RaftState::Leader(state) = &mut self.state {
+            state.renewal_index = entry.index;
+        }
         self.log.push(entry);
     }
 
@@ -718,7 +733,7 @@ impl Raft {
         let before = self.log.last_index();
         for data in commands {
             match self.check_proposal(data.len(), is_internal) {
-                Ok(()) => self.put_own(data, None),
+                Ok(()) => self.put_own(data, None, is_internal),
                 Err(why) => {
                     self.stats.entries_rejected += u64::from(why == Rejection::Backlog);
                     self.out.push(Output::Rejected { data, why });
@@ -770,6 +785,11 @@ impl Raft {
             return self.fault(from, PeerFault::ConflictingLeader);
         }
         if self.follow(now, from, heartbeat.term) {
+            // A log that ends with an entry of this leader is a prefix of its log (§3.5).
+            let last = self.log.last_index();
+            if self.log.term_at(last) == Some(heartbeat.term) {
+                self.follow_commit(now, heartbeat.commit.min(last));
+            }
             let reply = self.append_reply(heartbeat.round, AppendOutcome::Following);
             self.send(from, reply);
         }
@@ -879,13 +899,19 @@ impl Raft {
                 self.adopt_voters(now);
             }
         }
-        self.commit_up_to(append.commit.min(matched));
+        self.follow_commit(now, append.commit.min(matched));
+        if append.round != Append::UNANSWERED {
+            self.promise_match(from, append.round, matched);
+        }
+    }
+
+    /// The leader has committed the entries up to `commit`, and this log holds them.
+    #[inline]
+    fn follow_commit(&mut self, now: Time, commit: LogIndex) {
+        self.commit_up_to(commit);
         self.conclude_rebuild(now);
         if self.state.role() != Role::Learner {
             self.update_role(now);
-        }
-        if append.round != Append::UNANSWERED {
-            self.promise_match(from, append.round, matched);
         }
     }
 

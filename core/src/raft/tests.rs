@@ -5,6 +5,7 @@ mod bootstrap;
 mod change;
 mod cluster;
 mod eligibility;
+mod full_link;
 mod helpers;
 mod jitter;
 mod learners;

@@ -19,6 +19,8 @@
 //! * I2. The target has one election timeout to catch up, and one after `TimeoutNow` to campaign.
 //!   Then the leader accepts proposals again, or, with a stalled disk, steps down. While the target
 //!   answers, measured delays extend the first as they do an election's: it may need two syncs.
+//! * I3. While long entries are on their way to the target and the log is not all committed, new
+//!   proposals would wait in any case. A target that answers gets that time, and as much again.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -31,6 +33,9 @@ use super::{
 use crate::id::NodeId;
 use crate::time::{Deadline, Time, Wake};
 
+/// A backlog extends a transfer up to this (I3).
+const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(8);
+
 /// A leadership transfer under way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Transfer {
@@ -39,6 +44,7 @@ pub(super) struct Transfer {
     /// The host waits for an answer.
     is_asked: bool,
     is_timeout_now_sent: bool,
+    begun_at: Time,
     give_up_at: Time,
     /// `give_up_at` moves up to here while the target answers.
     give_up_at_most: Time,
@@ -146,14 +152,17 @@ impl Raft {
         {
             transfer.is_timeout_now_sent = true;
             // The target's campaign deposes this leader, and fails if the log grows meanwhile.
-            transfer.give_up_at = now + self.config.election_timeout_max;
+            let timeout = self.config.election_timeout_max;
+            transfer.give_up_at = now + timeout;
+            let extended = now + self.jitter.extend(now, timeout, &self.config);
+            transfer.give_up_at_most = transfer.give_up_at_most.min(extended);
             state.lease.end();
             let to = transfer.to;
             self.send(to, Message::TimeoutNow(TimeoutNow { term: self.term }));
         }
     }
 
-    /// Ends a transfer whose target does not take over in time (I2).
+    /// Ends a transfer whose target does not take over in time (I2, I3).
     pub(super) fn check_transfer(&mut self, now: Time) {
         let RaftState::Leader(state) = &mut self.state else {
             return;
@@ -161,6 +170,12 @@ impl Raft {
         let timeout = self.config.election_timeout_max;
         let is_over = |transfer: &mut Transfer| {
             let progress = state.followers.get(&transfer.to);
+            if self.commit < self.log.last_index()
+                && progress.is_some_and(|it| it.long_round.is_some() && !it.is_catching_up())
+            {
+                let span = BACKLOG_WAIT_MAX.min(now.since(transfer.begun_at) * 2 + timeout);
+                transfer.give_up_at_most = transfer.give_up_at_most.max(transfer.begun_at + span);
+            }
             if let Some(heard) = progress.and_then(|it| it.last_contact.max(it.syncing_at)) {
                 let until = transfer.give_up_at_most.min(heard + timeout);
                 transfer.give_up_at = transfer.give_up_at.max(until);
@@ -227,6 +242,7 @@ impl Raft {
                 why,
                 is_asked: why == TransferCause::Asked,
                 is_timeout_now_sent: false,
+                begun_at: now,
                 give_up_at: now + self.config.election_timeout_max,
                 give_up_at_most,
             });

@@ -289,7 +289,7 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
     let ask = raft::Message::ReadIndex(ReadIndex {
         boot,
         number,
-        is_renewal: true,
+        purpose: raft::ReadPurpose::Renewal,
     });
     let read_reply = |index| {
         raft::Message::ReadIndexReply(ReadIndexReply {

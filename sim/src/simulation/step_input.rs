@@ -120,7 +120,15 @@ impl Simulation {
 
     /// Classifies a message. Replication from neither a voter nor the leader counts as `Other`.
     fn message_input(&self, index: usize, from: NodeId, message: &Message) -> StepInput {
-        let input = read_message(from, message);
+        let mut input = read_message(from, message);
+        // By the log matching property, a heartbeat matches a log that ends in its term.
+        if let Message::Raft(raft::Message::Heartbeat(_)) = message
+            && let StepInput::Append { term, matched, .. } = &mut input
+            && let Some(raft) = self.hosts[index].view().map(|view| view.raft())
+            && raft.term_at(raft.last_index()) == Some(*term)
+        {
+            *matched = raft.last_index();
+        }
         let is_obeyed = |view: View<'_>| {
             let raft = view.raft();
             let own = raft.soft_state();

@@ -297,7 +297,7 @@ fn answers_to_heartbeats_do_not_hide_a_stalled_disk() {
 }
 
 #[test]
-fn heartbeat_commits_nothing_and_confirms_only_the_leader() {
+fn heartbeat_of_another_term_commits_nothing_and_confirms_only_the_leader() {
     let mut raft = with_long_entry();
     for (from, term, is_followed) in [(2, 1, false), (2, 2, true), (3, 2, false), (3, 1, false)] {
         let (term, round, commit) = (Term(term), 7, LogIndex(2));

@@ -185,16 +185,17 @@ fn leader_with_a_full_queue_of_reads_takes_one_renewal_of_each_node() {
         assert_eq!(do_step(&mut raft, 1010, Input::Read { ticket }), []);
     }
     let requests = [
-        (2, false, false),
-        (2, true, true),
-        (2, true, false),
-        (3, true, true),
+        (2, ReadPurpose::Read, false),
+        (2, ReadPurpose::Renewal, true),
+        (2, ReadPurpose::Renewal, false),
+        (3, ReadPurpose::Renewal, true),
+        (4, ReadPurpose::RenewalTest, true),
     ];
-    for (number, (from, is_renewal, waits)) in (1..).zip(requests) {
+    for (number, (from, purpose, waits)) in (1..).zip(requests) {
         let ask = ReadIndex {
             boot: 1,
             number,
-            is_renewal,
+            purpose,
         };
         let refusals = receive(&mut raft, 1010, from, Message::ReadIndex(ask));
         assert_eq!(refusals.is_empty(), waits, "{ask:?}");

@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 
+use super::super::ReadPurpose::{Read, Renewal, RenewalTest};
 use super::super::*;
 use super::cluster::Cluster;
 use super::helpers::{MS, append, do_step, machine, n, receive};
@@ -192,52 +193,71 @@ fn pending_read_times_out_confirmed_or_not() {
 }
 
 #[test]
-fn node_that_lacked_the_entries_for_a_read_asks_again_when_it_has_them() {
+fn node_whose_entries_come_too_late_renews_again_only_after_they_came_in_time() {
+    let (mut raft, lease) = (following(1), Ticket::LEASE.0);
+    for (index, purpose) in [(2, Renewal), (3, RenewalTest), (4, RenewalTest)] {
+        let at = index * 1300 - 2580;
+        let request = ask(&mut raft, at, lease);
+        assert_eq!(request.purpose, purpose);
+        assert_eq!(
+            receive(&mut raft, at, LEADER, reported(request, Some(index))),
+            []
+        );
+        receive(&mut raft, at + 1190, LEADER, append(1, (1, 1), 1, &[]));
+        let out = answers(do_step(&mut raft, at + 1200, Input::Tick));
+        assert_eq!(out, [refused(lease, Unconfirmed::Late)]);
+        receive(
+            &mut raft,
+            at + 1250,
+            LEADER,
+            append(1, (index - 1, 1), index, &[1]),
+        );
+    }
+    let test = ask(&mut raft, 3900, lease);
+    receive(&mut raft, 3900, LEADER, reported(test, Some(5)));
+    let out = answers(receive(&mut raft, 3910, LEADER, append(1, (4, 1), 5, &[1])));
+    assert_eq!(out, [refused(lease, Unconfirmed::ByLeader)], "no lease");
+    assert_eq!(ask(&mut raft, 3920, lease).purpose, Renewal);
+}
+
+#[test]
+fn late_read_of_the_host_delays_no_renewal() {
     let mut raft = following(1);
     let first = ask(&mut raft, 20, 7);
     receive(&mut raft, 30, LEADER, reported(first, Some(2)));
     receive(&mut raft, 1290, LEADER, append(1, (1, 1), 1, &[]));
     let out = answers(do_step(&mut raft, 1300, Input::Tick));
     assert_eq!(out, [refused(7, Unconfirmed::Late)]);
-
-    let ticket = Ticket(8);
-    assert_eq!(do_step(&mut raft, 1310, Input::Read { ticket }), []);
-    let out = receive(&mut raft, 1320, LEADER, append(1, (1, 1), 2, &[1]));
-    let second = ReadIndex { number: 2, ..first };
-    let (to, message) = (n(LEADER), Message::ReadIndex(second));
-    assert!(out.contains(&Output::Send { to, message }), "{out:?}");
-    let out = receive(&mut raft, 1330, LEADER, reported(second, Some(2)));
-    assert_eq!(out, [readable(8, 2)]);
-    ask(&mut raft, 1340, 9);
+    assert_eq!(ask(&mut raft, 1310, Ticket::LEASE.0).purpose, Renewal);
 }
 
 #[test]
 fn node_whose_renewal_got_no_answer_renews_again_only_after_one_in_time() {
     let (mut raft, lease) = (following(1), Ticket::LEASE.0);
-    assert!(ask(&mut raft, 20, lease).is_renewal);
+    assert_eq!(ask(&mut raft, 20, lease).purpose, Renewal);
     for at in [1300, 2600] {
         receive(&mut raft, at - 10, LEADER, append(1, (1, 1), 1, &[]));
         let out = answers(do_step(&mut raft, at, Input::Tick));
         assert_eq!(out, [refused(lease, Unconfirmed::Late)]);
         let test = ask(&mut raft, at, lease);
-        assert!(!test.is_renewal);
+        assert_eq!(test.purpose, RenewalTest);
         if at == 2600 {
             let out = receive(&mut raft, at, LEADER, reported(test, Some(1)));
             assert_eq!(out, [refused(lease, Unconfirmed::ByLeader)], "no lease");
         }
     }
-    assert!(ask(&mut raft, 2610, lease).is_renewal);
+    assert_eq!(ask(&mut raft, 2610, lease).purpose, Renewal);
 }
 
 #[test]
 fn leader_counts_only_renewals_for_a_lease() {
     let mut raft = super::helpers::leading_connected();
-    for (from, is_renewal) in [(2, true), (3, false)] {
+    for (from, purpose) in [(2, Renewal), (3, Read), (3, RenewalTest)] {
         let (boot, number) = (5, 6);
         let request = ReadIndex {
             boot,
             number,
-            is_renewal,
+            purpose,
         };
         receive(&mut raft, 1010, from, Message::ReadIndex(request));
     }
@@ -257,7 +277,7 @@ fn read_without_a_leader_or_with_a_full_queue_is_refused_at_once() {
     let ticket = Ticket(4096);
     let out = do_step(&mut raft, 20, Input::Read { ticket });
     assert_eq!(out, [refused(4096, Unconfirmed::TooManyReads)]);
-    assert!(ask(&mut raft, 20, Ticket::LEASE.0).is_renewal);
+    assert_eq!(ask(&mut raft, 20, Ticket::LEASE.0).purpose, Renewal);
 }
 
 /// A node that does not lead refuses at once; a leader when it is deposed.
@@ -268,7 +288,7 @@ fn node_that_does_not_lead_refuses_read_index() {
     let request = ReadIndex {
         boot,
         number,
-        is_renewal: false,
+        purpose: Read,
     };
     let out = receive(&mut raft, 20, 3, Message::ReadIndex(request));
     let message = reported(request, None);

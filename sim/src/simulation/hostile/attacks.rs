@@ -241,7 +241,7 @@ fn read_questions(random: &mut Random, _: &Knowledge) -> Message {
         true => raft::Message::ReadIndex(raft::ReadIndex {
             boot,
             number,
-            is_renewal: true,
+            purpose: raft::ReadPurpose::Renewal,
         }),
         false => raft::Message::ReadIndexReply(raft::ReadIndexReply {
             boot,
