@@ -48,6 +48,7 @@ use crate::control::{Outcome as Logged, TransactionCommand, TransactionId};
 use crate::id::{Epoch, NodeId, Peer, Ticket};
 use crate::payload::Payload;
 use crate::time::{Deadline, Time};
+use crate::transport::Priority;
 
 /// Undecided transactions that this node coordinates at a time. Up to as many with a single
 /// participant do not count, unless the new one has that participant. It also begins none with a
@@ -168,6 +169,22 @@ pub enum Message {
         /// The transaction of the `Prepare` that this answers.
         transaction: TransactionId,
     },
+}
+
+impl Message {
+    /// The priority it is sent with. A participant's answers overtake the operations that its node
+    /// sends as a coordinator: behind them they would come so late that every `Prepare` is sent
+    /// again. All messages of one direction share a priority, and so keep their order.
+    #[must_use]
+    pub fn priority(&self) -> Priority {
+        match self {
+            Message::Prepare { .. } | Message::Finish { .. } => Priority::High,
+            Message::Preparing { .. }
+            | Message::Vote { .. }
+            | Message::Finished { .. }
+            | Message::EpochOver { .. } => Priority::Critical,
+        }
+    }
 }
 
 /// What the machine receives.

@@ -1144,3 +1144,42 @@ fn lone_participant_that_hangs_does_not_stop_the_transactions_of_others() {
     cluster.begin(1, &[(4, YES)]);
     assert_eq!(refusal(&mut cluster), Some(Outcome::Busy));
 }
+
+/// Two nodes coordinate transactions with each other. Each uplink carries one message of class
+/// `High` in 100 ms, and drops a copy of one that still waits.
+#[test]
+fn operations_cross_a_full_link_once() {
+    let mut cluster = Cluster::new(2);
+    for _ in 0..30 {
+        cluster.begin(1, &[(2, YES)]);
+        cluster.begin(2, &[(1, YES)]);
+    }
+    let (mut uplinks, mut prepares) = ([VecDeque::new(), VecDeque::new()], 0);
+    for index in [0, 1].repeat(200) {
+        cluster.now = cluster.now + Duration::from_millis(50);
+        if let Some((from, to, message)) = uplinks[index].pop_front() {
+            prepares += usize::from(matches!(message, Message::Prepare { .. }));
+            cluster.messages.push_back((from, to, message));
+        }
+        while cluster.run_once() {
+            hold_back(&mut cluster, &mut uplinks);
+        }
+        cluster.step(index, Input::Tick);
+        hold_back(&mut cluster, &mut uplinks);
+    }
+    assert_eq!(
+        (prepares, cluster.outcomes),
+        (60, vec![Outcome::Committed; 60])
+    );
+}
+
+fn hold_back(cluster: &mut Cluster, uplinks: &mut [VecDeque<(Peer, NodeId, Message)>; 2]) {
+    for it in core::mem::take(&mut cluster.messages) {
+        let uplink = &mut uplinks[it.0.node.0 as usize - 1];
+        if it.2.priority() == Priority::Critical {
+            cluster.messages.push_back(it);
+        } else if !uplink.contains(&it) {
+            uplink.push_back(it);
+        }
+    }
+}

@@ -323,7 +323,7 @@ impl<S: Runtime> Task<S> {
                 transaction::Output::Send { to, message } => {
                     let mut body = vec![TRANSACTIONS];
                     codec::encode(&message, &mut body);
-                    self.send(to, Priority::High, &body);
+                    self.send(to, message.priority(), &body);
                 }
                 transaction::Output::Propose(command) => self.decide(command),
                 transaction::Output::Reply { ticket, outcome } => {

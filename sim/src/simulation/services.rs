@@ -20,7 +20,7 @@ use quorate_core::seed::{Random, Seed, Stream};
 use quorate_core::sessions::{self, Holder, Record, Request, SessionId, Sessions, Turn};
 use quorate_core::time::{Deadline, Time};
 use quorate_core::transaction::{self, Outcome, Transactions, Vote};
-use quorate_core::transport::{Outgoing, Priority};
+use quorate_core::transport::Outgoing;
 use quorate_core::wire::codec;
 use serde::{Deserialize, Serialize};
 
@@ -305,7 +305,7 @@ impl Simulation {
             codec::encode(message, body);
             let priority = match message {
                 Message::Session(message) => message.priority(),
-                Message::Transaction(_) => Priority::High,
+                Message::Transaction(message) => message.priority(),
             };
             let message = Outgoing::Service { body };
             let _repeated_later = traffic.session.submit(now, priority, message);
