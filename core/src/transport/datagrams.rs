@@ -19,7 +19,7 @@ use super::frame::{self, BODY_BYTES_MAX, HEADER_LEN, Header, Kind, SEGMENT_BYTES
 use super::{LinkFault, PerClass, Priority, SubmitError};
 use crate::time::Time;
 
-const BULK_BYTES_MIN: usize = SEGMENT_BYTES / 4;
+pub(super) const BULK_BYTES_MIN: usize = SEGMENT_BYTES / 4;
 
 /// The node's messages that wait in one connection, and its bulk in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -31,6 +31,16 @@ pub(super) struct Datagrams {
     in_flight: VecDeque<(SentSample, usize)>,
     pub(super) in_flight_bytes: u64,
     acked: u64,
+    /// Waiting messages whose copies are dropped.
+    originals: Vec<Original>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Original {
+    class: usize,
+    hash: u64,
+    /// It has left when its class has sent this many more bytes.
+    bytes_left: usize,
 }
 
 impl Datagrams {
@@ -45,6 +55,19 @@ impl Datagrams {
             false => &mut self.queues[header.class.index()],
         };
         queue.push(header, body, bytes_max)
+    }
+
+    /// Remembers the hash of the last message of a class, until that has left.
+    pub(super) fn remember_last(&mut self, class: Priority, hash: u64) {
+        self.originals.push(Original {
+            class: class.index(),
+            hash,
+            bytes_left: self.queues[class.index()].len(),
+        });
+    }
+
+    pub(super) fn is_waiting(&self, class: Priority, hash: u64) -> bool {
+        (self.originals.iter()).any(|it| (it.class, it.hash) == (class.index(), hash))
     }
 
     /// Whether a message is short, and would wait behind bulk.
@@ -99,6 +122,12 @@ impl Datagrams {
         let start = record.len();
         self.queues[class].send(version, record);
         let len = record.len() - start;
+        self.originals.retain_mut(|it| {
+            if it.class == class {
+                it.bytes_left = it.bytes_left.saturating_sub(len);
+            }
+            it.bytes_left > 0
+        });
         if len >= BULK_BYTES_MIN {
             self.in_flight_bytes += len as u64;
             let offered = self.in_flight_bytes + self.queues[class].len() as u64;

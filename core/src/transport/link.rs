@@ -29,7 +29,7 @@ use core::mem;
 use core::time::Duration;
 
 use super::congestion::CongestionWindow;
-use super::datagrams::Datagrams;
+use super::datagrams::{BULK_BYTES_MIN, Datagrams};
 use super::frame::{
     Deframer, Frame, HEADER_LEN, HELLO_VERSION, Header, Kind, LAST, Partial, SEGMENT_BYTES,
     reassemble,
@@ -41,6 +41,7 @@ use super::{
     Stats, SubmitError, VersionRange,
 };
 use crate::id::NodeId;
+use crate::sum::xxh3_of;
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::wire::codec;
 
@@ -443,6 +444,25 @@ impl Link {
         };
         self.datagrams
             .push(header, body, self.config.queue_bytes_max)
+    }
+
+    /// As [`Link::submit`], but drops a long message if an equal one has not wholly left yet. On a
+    /// slow path, the copies would take most of the link.
+    pub(crate) fn submit_coalescing(
+        &mut self,
+        priority: Priority,
+        code: u8,
+        body: &[u8],
+    ) -> Result<(), SubmitError> {
+        if body.len() < BULK_BYTES_MIN {
+            return self.submit(priority, code, body);
+        }
+        let hash = xxh3_of(code.into(), body);
+        if !self.datagrams.is_waiting(priority, hash) {
+            self.submit(priority, code, body)?;
+            self.datagrams.remember_last(priority, hash);
+        }
+        Ok(())
     }
 
     /// Passes the next record to `sink`: complete frames, at most [`SEGMENT_BYTES`], the most

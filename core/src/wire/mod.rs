@@ -31,21 +31,19 @@ pub enum Message {
 }
 
 /// The one table of messages. A row has the type code, which is frozen and never given out again,
-/// the message, the priority it is sent with, and perhaps `OVERTAKES`. Encoding, decoding and
+/// the message, the priority it is sent with, and perhaps its `Queueing`. Encoding, decoding and
 /// [`MESSAGES`] follow.
 macro_rules! messages {
     ($($part:ident($module:ident) {
-        $($code:literal $name:ident $priority:ident $($overtakes:ident)?;)*
+        $($code:literal $name:ident $priority:ident $($queueing:ident)?;)*
     })*) => {
         /// The type code and the name of every message.
         pub const MESSAGES: &[(u8, &str)] = &[$($(($code, stringify!($name)),)*)*];
 
-        /// Whether messages of a type overtake a backlog of their priority in a connection.
-        fn overtakes(code: u8) -> bool {
-            const OVERTAKES: bool = true;
+        fn queueing(code: u8) -> Queueing {
             match code {
-                $($($($code => $overtakes,)?)*)*
-                _ => false,
+                $($($($code => Queueing::$queueing,)?)*)*
+                _ => Queueing::InOrder,
             }
         }
 
@@ -87,10 +85,10 @@ macro_rules! messages {
 // overtakes if a timeout waits for it and it need not follow those entries.
 messages! {
     Membership(membership) {
-        0x10 Ping Critical OVERTAKES;
-        0x11 Ack Critical OVERTAKES;
-        0x12 PingReq Critical OVERTAKES;
-        0x13 Nack Critical OVERTAKES;
+        0x10 Ping Critical Overtakes;
+        0x11 Ack Critical Overtakes;
+        0x12 PingReq Critical Overtakes;
+        0x13 Nack Critical Overtakes;
         0x14 Join Normal;
         0x15 JoinReply Normal;
         0x16 Gossip High;
@@ -99,26 +97,26 @@ messages! {
         0x19 JoinRejected High;
     }
     Raft(raft) {
-        0x20 PreVote Critical OVERTAKES;
-        0x21 PreVoteReply Critical OVERTAKES;
-        0x22 Vote Critical OVERTAKES;
-        0x23 VoteReply Critical OVERTAKES;
+        0x20 PreVote Critical Overtakes;
+        0x21 PreVoteReply Critical Overtakes;
+        0x22 Vote Critical Overtakes;
+        0x23 VoteReply Critical Overtakes;
         0x24 Append Critical;
-        0x25 AppendReply Critical OVERTAKES;
+        0x25 AppendReply Critical Overtakes;
         0x26 TimeoutNow Critical;
         0x27 InstallSnapshot Critical;
-        0x28 SnapshotReply Critical OVERTAKES;
-        0x29 ReadIndex Critical OVERTAKES;
-        0x2a ReadIndexReply Critical OVERTAKES;
+        0x28 SnapshotReply Critical Overtakes;
+        0x29 ReadIndex Critical Overtakes;
+        0x2a ReadIndexReply Critical Overtakes;
         0x2b LeaderStepDown Critical;
         0x2c NewLog Critical;
         0x2d NewLogReply Critical;
         0x2e VoterQuery Critical;
         0x2f VoterInfo Critical;
-        0x50 Heartbeat Critical OVERTAKES;
+        0x50 Heartbeat Critical Overtakes;
     }
     Control(control) {
-        0x30 Forward High;
+        0x30 Forward High Coalesces;
         0x31 Answer High;
         0x32 AdmissionQuery High;
         0x33 AdmissionInfo High;
@@ -131,7 +129,15 @@ messages! {
     }
 }
 
-/// Queues an encoded message in a connection, ahead of a backlog if its type overtakes.
+/// What a message does if others of its priority wait in the connection.
+enum Queueing {
+    InOrder,
+    Overtakes,
+    /// Its sender repeats it by a timer. A long one is dropped if an equal one still waits.
+    Coalesces,
+}
+
+/// Queues an encoded message in a connection, as its type requires.
 ///
 /// # Errors
 /// [`SubmitError`]: nothing was queued.
@@ -141,9 +147,10 @@ pub fn submit(
     code: u8,
     body: &[u8],
 ) -> Result<(), SubmitError> {
-    match overtakes(code) {
-        true => link.submit_overtaking(priority, code, body),
-        false => link.submit(priority, code, body),
+    match queueing(code) {
+        Queueing::InOrder => link.submit(priority, code, body),
+        Queueing::Overtakes => link.submit_overtaking(priority, code, body),
+        Queueing::Coalesces => link.submit_coalescing(priority, code, body),
     }
 }
 

@@ -152,6 +152,24 @@ fn full_window_leaves_one_segment_to_each_other_class_of_the_node() {
 }
 
 #[test]
+fn copy_of_a_long_message_is_dropped_until_the_original_has_left() {
+    let (mut a, mut b) = with_node_backlog();
+    for backlog in [1, 0] {
+        for (byte, len) in [(0, 4 << 16), (1, 4 << 16), (0, 10)].repeat(2) {
+            let queued = a
+                .link
+                .submit_coalescing(Priority::High, 2, &vec![byte; len]);
+            assert_eq!(queued, Ok(()));
+        }
+        let expected = [4 << 16, 4 << 16, 10, 10].map(|len| Event::Node(2, len));
+        let mut received = exchange(&mut a, &mut b).1;
+        assert_eq!(received.len(), backlog + expected.len());
+        received.retain(|it| matches!(it, Event::Node(2, _)));
+        assert_eq!(received, expected);
+    }
+}
+
+#[test]
 fn short_message_overtakes_between_the_frames_of_a_long_one() {
     let (mut a, mut b) = with_node_backlog();
     a.send_node(Priority::Critical, 2, 10);
