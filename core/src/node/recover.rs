@@ -151,6 +151,7 @@ fn begin_raft(me: Peer, config: &Config, durable: raft::Recovered, seed: &Seed, 
     );
     raft.set_bootstrap_entry(bootstrap_entry(config, seed));
     raft.fit_window_to_queue(config.transport.queue_bytes_max);
+    raft.set_read_wait_max(config.control.proposal_timeout);
     raft.rebuild_by_itself(config.rebuild);
     if config.witness {
         let (node, is_witness) = (me.node, true);

@@ -415,6 +415,8 @@ pub struct Raft {
     config: Config,
     /// A follower's window has `appends_in_flight_max` slots of this many bytes.
     slot_bytes: usize,
+    /// How long a follower's read may wait behind a backlog.
+    read_wait_max: Duration,
     me: NodeId,
     /// The voters in force: the last ones in the log, committed or not (thesis §4.1).
     voters: Voters,
@@ -549,6 +551,7 @@ impl Raft {
         };
         let mut raft = Raft {
             slot_bytes: config.bytes_per_append_max.max(1),
+            read_wait_max: Duration::ZERO,
             config,
             me,
             voters,

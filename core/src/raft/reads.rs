@@ -30,6 +30,7 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -42,7 +43,8 @@ use crate::time::{Deadline, Time, Wake};
 /// Reads that may wait at a time. Beyond that, each node can still renew the lease of its roles.
 const READS_MAX: usize = 4096;
 
-/// A read waits at most this many times the longest election timeout; at the leader one time more.
+/// A read waits this many times the longest election timeout; at the leader up to one time more,
+/// and longer at a follower behind a backlog.
 const READ_TIMEOUT_FACTOR: u32 = 4;
 
 /// The holder of a role may lag by this many heartbeat intervals, and not by twice as many.
@@ -355,6 +357,10 @@ struct PendingRead {
     ticket: Ticket,
     number: u64,
     came: Time,
+    /// When it is refused, or extended.
+    due: Time,
+    /// A heartbeat has overtaken the entries that it waits for, since `due` was set (F4).
+    is_behind_backlog: bool,
     purpose: ReadPurpose,
     /// What it must see, once the leader has answered.
     index: Option<LogIndex>,
@@ -372,6 +378,8 @@ struct PendingRead {
 /// * F3. After a renewal that timed out, a node renews again only when a test has ended in time.
 ///   The leader takes each request for a renewal as granted. So a node whose answers or entries
 ///   all come too late would otherwise keep an exclusive role that it cannot serve.
+/// * F4. A confirmed read of the host waits on while entries or a snapshot are on their way, up to
+///   `read_wait_max`. A new read would get a later index, so at a steady lag none would succeed.
 ///
 /// Deliberately absent: a second request when no answer comes. The host repeats a refused read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -379,13 +387,27 @@ pub(super) struct PendingReads {
     /// A random number of this boot, drawn with the first read.
     boot: Option<u64>,
     last: u64,
-    /// In the order in which they came.
+    /// In the order in which they are due.
     open: VecDeque<PendingRead>,
     /// A read for a lease has timed out, and no test has passed since (F3).
     is_late: bool,
 }
 
+impl PendingReads {
+    /// A heartbeat shows that long messages of the leader are on their way (F4).
+    pub(super) fn on_backlog(&mut self) {
+        for read in &mut self.open {
+            read.is_behind_backlog = read.purpose == ReadPurpose::Read && read.index.is_some();
+        }
+    }
+}
+
 impl Raft {
+    /// Lets a confirmed read wait this long in all for entries that are on their way (F4).
+    pub(crate) fn set_read_wait_max(&mut self, wait: Duration) {
+        self.read_wait_max = wait;
+    }
+
     fn ask_leader(&mut self, now: Time, leader: NodeId, ticket: Ticket) {
         if self.pending_reads.open.len() >= READS_MAX && ticket != Ticket::LEASE {
             let why = Unconfirmed::TooManyReads;
@@ -405,6 +427,8 @@ impl Raft {
             ticket,
             number,
             came: now,
+            due: now + self.config.election_timeout_max * READ_TIMEOUT_FACTOR,
+            is_behind_backlog: false,
             purpose,
             index: None,
         });
@@ -467,12 +491,19 @@ impl Raft {
         });
     }
 
-    /// Refuses what has waited for too long (F2).
+    /// Refuses what has waited for too long (F2, F4).
     pub(super) fn expire_pending_reads(&mut self, now: Time) {
         while let Some(due) = self.pending_reads_deadline()
             && due.at <= now
-            && let Some(PendingRead { ticket, .. }) = self.pending_reads.open.pop_front()
+            && let Some(mut read) = self.pending_reads.open.pop_front()
         {
+            read.due = now + self.config.election_timeout_max * READ_TIMEOUT_FACTOR;
+            if mem::take(&mut read.is_behind_backlog) && read.due <= read.came + self.read_wait_max
+            {
+                self.pending_reads.open.push_back(read);
+                continue;
+            }
+            let ticket = read.ticket;
             self.pending_reads.is_late |= ticket == Ticket::LEASE;
             let why = Unconfirmed::Late;
             self.out.push(Output::ReadRefused { ticket, why });
@@ -480,9 +511,7 @@ impl Raft {
     }
 
     pub(super) fn pending_reads_deadline(&self) -> Option<Deadline> {
-        let first = self.pending_reads.open.front()?;
-        let at = first.came + self.config.election_timeout_max * READ_TIMEOUT_FACTOR;
-        let why = Wake::Read;
+        let (at, why) = (self.pending_reads.open.front()?.due, Wake::Read);
         Some(Deadline { at, why })
     }
 }

@@ -790,6 +790,7 @@ impl Raft {
             if self.log.term_at(last) == Some(heartbeat.term) {
                 self.follow_commit(now, heartbeat.commit.min(last));
             }
+            self.pending_reads.on_backlog();
             let reply = self.append_reply(heartbeat.round, AppendOutcome::Following);
             self.send(from, reply);
         }

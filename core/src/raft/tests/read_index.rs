@@ -193,6 +193,44 @@ fn pending_read_times_out_confirmed_or_not() {
 }
 
 #[test]
+fn confirmed_read_waits_while_its_entries_are_on_their_way() {
+    const NEVER: u64 = u64::MAX;
+    let (late, lease) = (|it| refused(it, Unconfirmed::Late), Ticket::LEASE.0);
+    for (ticket, is_confirmed, backlog_end, arrival, expected) in [
+        (7, true, NEVER, 4020, (4020, readable(7, 2))),
+        (7, true, NEVER, NEVER, (9620, late(7))),
+        (7, true, 2000, NEVER, (3620, late(7))),
+        (7, false, NEVER, NEVER, (1220, late(7))),
+        (lease, true, NEVER, NEVER, (1220, late(lease))),
+    ] {
+        let mut raft = following(1);
+        raft.set_read_wait_max(Duration::from_secs(10));
+        let request = ask(&mut raft, 20, ticket);
+        if is_confirmed {
+            receive(&mut raft, 20, LEADER, reported(request, Some(2)));
+        }
+        let end = (20..20_000).step_by(50).find_map(|at| {
+            let (term, round, commit) = (Term(1), at, LogIndex(2));
+            let message = if at == arrival {
+                append(1, (1, 1), 2, &[1])
+            } else if at < backlog_end {
+                Message::Heartbeat(Heartbeat {
+                    term,
+                    round,
+                    commit,
+                })
+            } else {
+                append(1, (1, 1), 2, &[])
+            };
+            let mut out = receive(&mut raft, at, LEADER, message);
+            out.extend(do_step(&mut raft, at, Input::Tick));
+            Some((at, answers(out).pop()?))
+        });
+        assert_eq!(end, Some(expected));
+    }
+}
+
+#[test]
 fn node_whose_entries_come_too_late_renews_again_only_after_they_came_in_time() {
     let (mut raft, lease) = (following(1), Ticket::LEASE.0);
     for (index, purpose) in [(2, Renewal), (3, RenewalTest), (4, RenewalTest)] {
