@@ -588,6 +588,23 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
+        "heartbeat-commits-unmatched",
+        "A heartbeat commits entries of a log that ends in an earlier term.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::Heartbeat(heartbeat)) = message {
+                let (prev_term, prev_index) = log_end(view);
+                *message = Raft(raft::Message::Append(raft::Append {
+                    term: heartbeat.term,
+                    round: raft::Append::UNANSWERED,
+                    prev_index,
+                    prev_term,
+                    commit: heartbeat.commit,
+                    entries: Vec::new(),
+                }));
+            }
+        }),
+    ),
+    (
         "keeps-wrong-duplicate",
         "Of two connections a node keeps the one that the wrong end dialled.",
         HostFault::AltersEvent(|_, event| {

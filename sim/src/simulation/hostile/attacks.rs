@@ -154,6 +154,13 @@ fn bytes(random: &mut Random, most: usize) -> Payload {
 
 fn forged_entries(random: &mut Random, it: &Knowledge) -> Message {
     let term = it.term(random);
+    if random.below(4) == 0 {
+        return Message::Raft(raft::Message::Heartbeat(raft::Heartbeat {
+            term,
+            round: 1,
+            commit: it.later(random),
+        }));
+    }
     let entry = Entry {
         term,
         index: LogIndex(it.last.0 + 1),
