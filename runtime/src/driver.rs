@@ -277,7 +277,9 @@ impl<S: Runtime> Driver<S> {
 
     /// Submits the waiting commands and reads of the host's state machines.
     fn serve_callers(&mut self) {
-        while let Some((command, asked)) = self.machines.next() {
+        while self.machines.has_callers()
+            && let Some((command, asked)) = self.machines.next(self.parts.context.runtime.now())
+        {
             let event = self.command(command, Waiting::Machine(asked));
             self.step(event);
         }
@@ -296,8 +298,10 @@ impl<S: Runtime> Driver<S> {
                 self.command(command, Waiting::Caller(answer))
             }
             DriverEvent::Machine(call) => {
-                let role = self.parts.node.view().raft().soft_state().role;
-                match self.machines.call(call, role == Role::Leader) {
+                let view = self.parts.node.view();
+                let is_leader = view.raft().soft_state().role == Role::Leader;
+                let proposals_max = view.config().control.proposals_max;
+                match self.machines.call(call, is_leader, proposals_max) {
                     Some((command, asked)) => self.command(command, Waiting::Machine(asked)),
                     None => return None,
                 }

@@ -9,6 +9,7 @@ pub(crate) mod commands;
 mod depth;
 pub(crate) mod driving;
 pub(crate) mod on_disk;
+mod pace;
 pub(crate) mod remote;
 pub(crate) mod serving;
 pub(crate) mod slot;
@@ -36,7 +37,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::changes::Changes;
-use self::commands::{COMMANDS_MAX, Reply, parts};
+use self::commands::{COMMANDS_MAX, Caller, Reply, parts};
 use self::depth::{DEPTH_MAX, Shallow, is_too_deep};
 use self::driving::Call;
 use self::slot::{SharedReplica, Slot, Unanswered};
@@ -195,7 +196,8 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     }
 
     /// Sets the timeout of this handle's calls. Default: `control.proposal_timeout`. The node gives
-    /// up an undecided command after that default in any case.
+    /// up an undecided command after that default in any case. Under overload, a command that
+    /// would not be answered in time fails earlier, with `Refusal::Busy`.
     #[must_use]
     pub fn within(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -254,7 +256,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         let replica = Arc::downgrade(&self.replica);
         let context = self.manager.context();
         let full = context.map_or(ANSWERS_FULL, |it| it.transport.part_bytes(ANSWERS_FULL));
-        let answers = move |questions: &[u8], is_late: &dyn Fn() -> bool| {
+        let answers = move |questions: &[u8], is_enough: &dyn Fn(usize) -> bool| {
             let replica = replica.upgrade().ok_or(Unanswered::NotServed)?;
             let replica = replica.read().unwrap_or_else(PoisonError::into_inner);
             let mut answers = Vec::new();
@@ -268,7 +270,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
                 }));
                 let written = written.map_err(|_| Unanswered::Panicked)?;
                 written.map_err(|_| Unanswered::OtherType)?;
-                if answers.len() >= full || is_late() {
+                if answers.len() >= full || is_enough(answers.len()) {
                     break;
                 }
             }
@@ -293,7 +295,9 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         if request.is_none() && self.guard.is_none() {
             let context = self.manager.context()?;
             let batch_max = context.transport.part_bytes(COMMANDS_MAX);
-            let added = self.slot.add_command(&data, waiter, batch_max);
+            let timeout = self.timeout.unwrap_or(context.proposal_timeout);
+            let caller = Caller::new(waiter, context.runtime.now(), timeout);
+            let added = self.slot.add_command(&data, caller, batch_max);
             if yield_on_error::<S, _, _>(added).await? {
                 self.slot.announce(context);
             }

@@ -6,15 +6,18 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Duration;
 
 use futures_channel::oneshot;
 use quorate_core::control::MACHINE_COMMAND_MAX;
 use quorate_core::node::Refusal;
 use quorate_core::payload::Payload;
 use quorate_core::replicated::{PART_HEAD, next_part, push_part};
+use quorate_core::time::Time;
 use quorate_core::wire::codec;
 use serde::de::DeserializeOwned;
 
+use super::pace::{Pace, Sent, cost_of};
 use crate::error::Error;
 
 /// Bytes of commands that may wait.
@@ -27,13 +30,24 @@ pub(super) const COMMANDS_MAX: usize = MACHINE_COMMAND_MAX - 256;
 pub(crate) type CommandWaiter = oneshot::Sender<Result<Reply, Error>>;
 
 /// A caller that waits for the reply to a command.
-pub(crate) trait Waiter {
-    fn has_given_up(&self) -> bool;
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(super) waiter: CommandWaiter,
+    since: Time,
+    pub(super) timeout: Duration,
 }
 
-impl Waiter for CommandWaiter {
-    fn has_given_up(&self) -> bool {
-        self.is_canceled()
+impl Caller {
+    pub(super) fn new(waiter: CommandWaiter, since: Time, timeout: Duration) -> Caller {
+        Caller {
+            waiter,
+            since,
+            timeout,
+        }
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.waiter.is_canceled()
     }
 }
 
@@ -56,25 +70,17 @@ impl Reply {
     }
 }
 
-/// Commands that go into the log together, and who waits for their replies: one caller for each, or
-/// one for all.
-#[derive(Debug)]
-pub(crate) struct Commands<W = CommandWaiter> {
+/// Commands that go into the log together, and the caller of each.
+#[derive(Debug, Default)]
+pub(crate) struct Commands {
     pub(crate) data: Vec<u8>,
-    pub(crate) waiters: Vec<W>,
+    pub(crate) callers: Vec<Caller>,
 }
 
-impl<W> Default for Commands<W> {
-    fn default() -> Self {
-        let (data, waiters) = (Vec::new(), Vec::new());
-        Commands { data, waiters }
-    }
-}
-
-impl<W> Commands<W> {
-    fn add(&mut self, command: &[u8], waiter: W) {
+impl Commands {
+    fn add(&mut self, command: &[u8], caller: Caller) {
         push_part(&mut self.data, |data| data.extend_from_slice(command));
-        self.waiters.push(waiter);
+        self.callers.push(caller);
     }
 }
 
@@ -109,37 +115,36 @@ pub(crate) fn answer(waiters: Vec<CommandWaiter>, replies: Result<Payload, Error
 }
 
 /// Commands that wait for the next entry.
-#[derive(Debug)]
-pub(crate) struct Waiting<W = CommandWaiter> {
-    entries: VecDeque<Commands<W>>,
+#[derive(Debug, Default)]
+pub(crate) struct Waiting {
+    entries: VecDeque<Commands>,
     bytes: usize,
+    pub(super) pace: Pace,
 }
 
-impl<W> Default for Waiting<W> {
-    fn default() -> Self {
-        let entries = VecDeque::new();
-        Waiting { entries, bytes: 0 }
-    }
-}
-
-impl<W: Waiter> Waiting<W> {
+impl Waiting {
     /// Adds a command of at most [`COMMANDS_MAX`] bytes with its head. It shares an entry with
     /// earlier ones if that stays within `batch_max` bytes.
-    pub(crate) fn add(&mut self, command: &[u8], waiter: W, batch_max: usize) -> Result<(), Error> {
+    pub(crate) fn add(
+        &mut self,
+        command: &[u8],
+        caller: Caller,
+        batch_max: usize,
+    ) -> Result<(), Error> {
         let len = command.len() + PART_HEAD;
         while self.bytes + len > BYTES_MAX {
             // During a long outage, nothing else takes abandoned commands out.
-            let is_abandoned = |it: &&Commands<W>| it.waiters.iter().all(W::has_given_up);
+            let is_abandoned = |it: &&Commands| it.callers.iter().all(Caller::has_given_up);
             let abandoned = self.entries.front().filter(is_abandoned);
             self.bytes -= abandoned.ok_or(Error::Refused(Refusal::Busy))?.data.len();
             self.entries.pop_front();
         }
-        let has_room = |last: &Commands<W>| last.data.len() + len <= batch_max;
+        let has_room = |last: &Commands| last.data.len() + len <= batch_max;
         if !self.entries.back().is_some_and(has_room) {
             self.entries.push_back(Commands::default());
         }
         if let Some(last) = self.entries.back_mut() {
-            last.add(command, waiter);
+            last.add(command, caller);
         }
         self.bytes += len;
         Ok(())
@@ -147,34 +152,49 @@ impl<W: Waiter> Waiting<W> {
 
     /// Puts refused commands back at the front, as two entries. Repeated, this isolates the command
     /// that was the reason.
-    pub(crate) fn retry_in_halves(&mut self, data: &[u8], waiters: Vec<W>) {
-        let middle = waiters.len() / 2;
-        let mut halves = [Commands::default(), Commands::default()];
-        for (place, (command, waiter)) in parts(data).zip(waiters).enumerate() {
-            halves[usize::from(place >= middle)].add(command, waiter);
-        }
-        for half in halves.into_iter().rev() {
-            self.bytes += half.data.len();
-            self.entries.push_front(half);
+    pub(crate) fn retry_in_halves(&mut self, data: &[u8], mut callers: Vec<Caller>) {
+        let middle = callers.len() / 2;
+        self.put_back(parts(data).skip(middle).zip(callers.drain(middle..)));
+        self.put_back(parts(data).zip(callers));
+    }
+
+    /// Puts commands back at the front, as one entry.
+    pub(super) fn put_back<'a>(&mut self, commands: impl Iterator<Item = (&'a [u8], Caller)>) {
+        let mut entry = Commands::default();
+        commands.for_each(|(command, caller)| entry.add(command, caller));
+        if !entry.callers.is_empty() {
+            self.bytes += entry.data.len();
+            self.entries.push_front(entry);
         }
     }
 
     /// The commands of the next entry, without those whose callers have given up: they may have
-    /// written something newer by another path since.
-    pub(crate) fn next(&mut self) -> Option<Commands<W>> {
-        while let Some(Commands { data, waiters }) = self.entries.pop_front() {
+    /// written something newer by another path since. Refuses those that are too late.
+    pub(super) fn next(&mut self, now: Time) -> Option<(Commands, Sent)> {
+        while let Some(Commands { data, callers }) = self.entries.pop_front() {
             self.bytes -= data.len();
+            let (mut cost, limit) = (0, self.pace.limit());
             let mut next = Commands {
-                data: Vec::with_capacity(data.len()),
-                waiters: Vec::with_capacity(waiters.len()),
+                data: Vec::with_capacity(data.len().min(limit)),
+                callers: Vec::with_capacity(callers.len()),
             };
-            for (command, waiter) in parts(&data).zip(waiters) {
-                if !waiter.has_given_up() {
-                    next.add(command, waiter);
+            let mut rest = parts(&data).zip(callers).peekable();
+            while let Some((command, caller)) =
+                rest.next_if(|it| cost == 0 || cost + cost_of(it.0) <= limit)
+            {
+                if self
+                    .pace
+                    .is_too_late(now.since(caller.since), caller.timeout)
+                {
+                    let _caller_gone = caller.waiter.send(Err(Refusal::Busy.into()));
+                } else if !caller.has_given_up() {
+                    cost += cost_of(command);
+                    next.add(command, caller);
                 }
             }
-            if !next.waiters.is_empty() {
-                return Some(next);
+            self.put_back(rest);
+            if !next.callers.is_empty() {
+                return Some((next, self.pace.on_sent(now, cost)));
             }
         }
         None
@@ -189,24 +209,86 @@ impl<W: Waiter> Waiting<W> {
 mod tests {
     use super::*;
 
-    fn waiter() -> (CommandWaiter, oneshot::Receiver<Result<Reply, Error>>) {
-        oneshot::channel()
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn caller() -> (Caller, oneshot::Receiver<Result<Reply, Error>>) {
+        let (waiter, reply) = oneshot::channel();
+        (Caller::new(waiter, Time::ZERO, 10 * SECOND), reply)
+    }
+
+    /// The next entry on a fast link.
+    fn next(waiting: &mut Waiting) -> Option<Commands> {
+        let sent = waiting.pace.on_sent(Time::ZERO, 0);
+        waiting
+            .pace
+            .on_end(Time::ZERO, sent, Some(COMMANDS_MAX), SECOND);
+        Some(waiting.next(Time::ZERO)?.0)
+    }
+
+    #[test]
+    fn entries_keep_the_limit_and_the_order_and_a_longer_command_goes_alone() {
+        let mut waiting = Waiting::default();
+        let _replies = [30, 31, 32, 100, 1, 2].map(|kib| {
+            let (caller, reply) = caller();
+            waiting
+                .add(&vec![0; kib << 10], caller, COMMANDS_MAX)
+                .unwrap();
+            reply
+        });
+        for expected in [&[30, 31][..], &[32], &[100], &[1, 2]] {
+            let (entry, _) = waiting.next(Time::ZERO).unwrap();
+            assert_eq!(
+                Vec::from_iter(parts(&entry.data).map(|it| it.len() >> 10)),
+                expected
+            );
+        }
+        assert!(waiting.is_empty() && waiting.bytes == 0);
+    }
+
+    /// Each second, 20 commands come, and the link carries one entry of 6.
+    #[test]
+    fn overloaded_queue_answers_in_time_what_the_link_carries_and_refuses_the_rest() {
+        let mut waiting = Waiting::default();
+        let mut replies = Vec::new();
+        for since in (0..60).map(|it| Time::ZERO + it * SECOND) {
+            for (caller, reply) in [(); 20].map(|()| caller()) {
+                waiting
+                    .add(&[0; 10_000], Caller { since, ..caller }, 60_024)
+                    .unwrap();
+                replies.push(reply);
+            }
+            let (entry, sent) = waiting.next(since).unwrap();
+            assert!(
+                entry
+                    .callers
+                    .iter()
+                    .all(|it| since + SECOND < it.since + it.timeout)
+            );
+            waiting
+                .pace
+                .on_end(since + SECOND, sent, Some(entry.data.len()), 10 * SECOND);
+        }
+        let errors = replies
+            .iter_mut()
+            .filter_map(|it| it.try_recv().ok()??.err());
+        assert!(errors.filter(|it| !it.may_have_happened()).count() > 600);
     }
 
     #[test]
     fn each_caller_gets_its_part_of_the_replies() {
         let mut waiting = Waiting::default();
-        let (one, mut first) = waiter();
-        let (two, mut second) = waiter();
+        let (one, mut first) = caller();
+        let (two, mut second) = caller();
         waiting.add(b"a", one, COMMANDS_MAX).unwrap();
         waiting.add(b"b", two, COMMANDS_MAX).unwrap();
-        let commands = waiting.next().unwrap();
+        let commands = next(&mut waiting).unwrap();
         assert!(waiting.is_empty() && waiting.bytes == 0);
         let mut replies = Vec::new();
         for reply in [7_u64, 8] {
             push_part(&mut replies, |bytes| codec::encode(&reply, bytes));
         }
-        answer(commands.waiters, Ok(replies.into()));
+        let waiters = commands.callers.into_iter().map(|it| it.waiter);
+        answer(waiters.collect(), Ok(replies.into()));
         let reply = |it: &mut oneshot::Receiver<Result<Reply, Error>>| {
             let reply = it.try_recv().unwrap().unwrap().unwrap();
             reply.decode::<u64>()
@@ -219,15 +301,15 @@ mod tests {
         let (mut waiting, half) = (Waiting::default(), vec![7; COMMANDS_MAX / 2 - 8]);
         let mut receivers = Vec::new();
         let refused = loop {
-            let (waiter, receiver) = waiter();
+            let (waiter, receiver) = caller();
             receivers.push(receiver);
             if let Err(error) = waiting.add(&half, waiter, COMMANDS_MAX) {
                 break error;
             }
         };
         assert!(!refused.may_have_happened());
-        assert_eq!(waiting.next().map(|it| it.waiters.len()), Some(2));
-        let [(one, _first), (two, _second), (three, _third)] = [(); 3].map(|()| waiter());
+        assert_eq!(next(&mut waiting).map(|it| it.callers.len()), Some(2));
+        let [(one, _first), (two, _second), (three, _third)] = [(); 3].map(|()| caller());
         assert_eq!(waiting.add(&half, one, COMMANDS_MAX), Ok(()));
         // Commands whose callers have given up make room.
         receivers.clear();
@@ -238,16 +320,16 @@ mod tests {
     #[test]
     fn command_is_dropped_when_its_caller_has_given_up_before_it_is_proposed() {
         let mut waiting = Waiting::default();
-        let [(one, first), (two, _second), (three, third)] = [(); 3].map(|()| waiter());
+        let [(one, first), (two, _second), (three, third)] = [(); 3].map(|()| caller());
         waiting.add(b"a", one, COMMANDS_MAX).unwrap();
         waiting.add(b"b", two, COMMANDS_MAX).unwrap();
         drop(first);
-        let commands = waiting.next().unwrap();
+        let commands = next(&mut waiting).unwrap();
         assert_eq!(parts(&commands.data).collect::<Vec<_>>(), [b"b"]);
-        assert_eq!(commands.waiters.len(), 1);
+        assert_eq!(commands.callers.len(), 1);
         waiting.add(b"c", three, COMMANDS_MAX).unwrap();
         drop(third);
-        assert!(waiting.next().is_none() && waiting.bytes == 0);
+        assert!(next(&mut waiting).is_none() && waiting.bytes == 0);
     }
 
     #[test]

@@ -11,13 +11,12 @@ use quorate_core::node::{Answer, Command, MachineWork, Refusal};
 use quorate_core::payload::Payload;
 use quorate_core::replicated::Checksum;
 use quorate_core::replicated::kept_apart;
+use quorate_core::time::Time;
 
-use super::commands::CommandWaiter;
+use super::commands::{Caller, CommandWaiter};
+use super::pace::{BATCHES_IN_FLIGHT, Sent};
 use super::slot::{ReadWaiter, Slot, Slots, Work};
 
-/// Entries of one machine that a node proposes at a time. More of them spread concurrent callers
-/// over more entries, each of which costs as much as one with all of them.
-const ENTRIES_IN_FLIGHT: usize = 2;
 /// Bytes of commands that fit an entry under the lowest `transport.message_bytes_max`.
 const ALWAYS_FITS_BYTES: usize = 16 << 10;
 
@@ -39,7 +38,7 @@ pub(crate) enum Call {
 /// Who waits for an answer of the node.
 pub(crate) enum MachineWaiter {
     /// The callers of an entry that gathered, and their commands.
-    Gathered(Arc<Slot>, Payload, Vec<CommandWaiter>),
+    Gathered(Arc<Slot>, Payload, Vec<Caller>, Sent),
     Alone(Arc<Slot>, CommandWaiter),
     Reads(Arc<Slot>, Vec<ReadWaiter>),
     Nobody,
@@ -110,7 +109,12 @@ impl Machines {
     }
 
     /// Converts a call to a command of the node; `None` if its callers have to wait.
-    pub(crate) fn call(&mut self, call: Call, is_leader: bool) -> Option<(Command, MachineWaiter)> {
+    pub(crate) fn call(
+        &mut self,
+        call: Call,
+        is_leader: bool,
+        proposals_max: usize,
+    ) -> Option<(Command, MachineWaiter)> {
         match call {
             Call::Waiting(slot) => {
                 self.served.push(slot);
@@ -121,7 +125,7 @@ impl Machines {
                 request,
                 command,
                 waiter,
-            } => match slot.accepts_commands() {
+            } => match slot.accepts_proposal(proposals_max) {
                 Ok(()) => Some((
                     propose(request, command),
                     MachineWaiter::Alone(slot, waiter),
@@ -144,19 +148,19 @@ impl Machines {
     }
 
     /// The next command for callers that wait.
-    pub(crate) fn next(&mut self) -> Option<(Command, MachineWaiter)> {
+    pub(crate) fn next(&mut self, now: Time) -> Option<(Command, MachineWaiter)> {
         while let Some(slot) = self.served.last().cloned() {
             let driven = self.of(&slot);
             // The next entry would overtake one that is refused and retried.
             let may_be_refused = driven.last_bytes > driven.fits_bytes;
-            if driven.entries_in_flight < if may_be_refused { 1 } else { ENTRIES_IN_FLIGHT }
-                && let Some(commands) = slot.next_commands()
+            if driven.entries_in_flight < if may_be_refused { 1 } else { BATCHES_IN_FLIGHT }
+                && let Some((commands, sent)) = slot.next_commands(now)
             {
                 driven.entries_in_flight += 1;
                 driven.last_bytes = commands.data.len();
                 let data = Payload::from(commands.data);
                 let command = command(&slot, MachineOperation::Apply(data.clone()));
-                let asked = MachineWaiter::Gathered(slot, data, commands.waiters);
+                let asked = MachineWaiter::Gathered(slot, data, commands.callers, sent);
                 return Some((propose(None, command), asked));
             }
             if !driven.is_confirming {
@@ -181,24 +185,39 @@ impl Machines {
     /// The node has answered. Its task passes the answer on, behind the work of the log so far.
     pub(crate) fn answered(&mut self, asked: MachineWaiter, answer: Result<Answer, Refusal>) {
         let (slot, work) = match asked {
-            MachineWaiter::Gathered(slot, data, waiters) => {
+            MachineWaiter::Gathered(slot, data, mut callers, sent) => {
                 let driven = self.of(&slot);
                 driven.entries_in_flight -= 1;
                 if let Ok(Answer::Applied { outcome, .. }) = &answer {
                     if outcome.is_ok() {
                         driven.fits_bytes = driven.fits_bytes.max(data.len());
-                    } else if *outcome == Err(Refused::OutOfBounds) && waiters.len() > 1 {
+                    } else if *outcome == Err(Refused::OutOfBounds) && callers.len() > 1 {
                         // No leader has appended it: otherwise the answer is `Unknown`.
                         driven.fits_bytes = ALWAYS_FITS_BYTES;
-                        slot.retry_in_halves(&data, waiters);
-                        return self.served.push(slot);
+                        slot.retry_in_halves(&data, std::mem::take(&mut callers));
                     }
                 }
-                (slot, Work::Decided { answer, waiters })
+                let waiters = callers.into_iter().map(|it| it.waiter).collect();
+                let sent = Some(sent);
+                (
+                    slot,
+                    Work::Decided {
+                        answer,
+                        waiters,
+                        sent,
+                    },
+                )
             }
             MachineWaiter::Alone(slot, waiter) => {
-                let waiters = vec![waiter];
-                (slot, Work::Decided { answer, waiters })
+                let (waiters, sent) = (vec![waiter], None);
+                (
+                    slot,
+                    Work::Decided {
+                        answer,
+                        waiters,
+                        sent,
+                    },
+                )
             }
             MachineWaiter::Reads(slot, waiters) => {
                 self.of(&slot).is_confirming = false;
@@ -208,6 +227,9 @@ impl Machines {
             }
             MachineWaiter::Nobody => return,
         };
+        if let Work::Decided { .. } = work {
+            slot.queued_results.fetch_add(1, Ordering::Relaxed);
+        }
         self.of(&slot).work.push(work);
         if slot.settle() != (false, false) {
             self.served.push(slot);
@@ -261,6 +283,7 @@ fn propose(request: Option<(ClientId, RequestId)>, command: MachineCommand) -> C
 #[cfg(test)]
 mod tests {
     use std::sync::RwLock;
+    use std::time::Duration;
 
     use futures_channel::oneshot;
     use quorate_core::id::LogIndex;
@@ -285,21 +308,25 @@ mod tests {
         let (slots, mut machines) = (Slots::default(), Machines::default());
         let slot = slots.get(&MachineName::new("texts").unwrap());
         let mut callers = Vec::new();
-        for nth in 0..=ENTRIES_IN_FLIGHT {
+        for nth in 0..=BATCHES_IN_FLIGHT {
             let (waiter, caller) = oneshot::channel();
             callers.push(caller);
+            let waiter = Caller::new(waiter, Time::ZERO, Duration::MAX);
             assert_eq!(slot.add_command(b"x", waiter, 1024), Ok(true));
             machines.served.push(slot.clone());
-            let proposed = std::iter::from_fn(|| machines.next()).count();
-            assert_eq!(proposed, usize::from(nth < ENTRIES_IN_FLIGHT));
+            let proposed = std::iter::from_fn(|| machines.next(Time::ZERO)).count();
+            assert_eq!(proposed, usize::from(nth < BATCHES_IN_FLIGHT));
         }
         assert!(
             slot.add_read(oneshot::channel().0),
             "the driver must be told"
         );
         machines.served.push(slot);
-        assert!(matches!(machines.next(), Some((Command::ConfirmRead, _))));
-        assert!(machines.next().is_none());
+        assert!(matches!(
+            machines.next(Time::ZERO),
+            Some((Command::ConfirmRead, _))
+        ));
+        assert!(machines.next(Time::ZERO).is_none());
     }
 
     #[test]
@@ -324,6 +351,7 @@ mod tests {
         // Callers that gather, and one by itself.
         let mut refusals = || {
             let (waiter, _reply) = oneshot::channel();
+            let waiter = Caller::new(waiter, Time::ZERO, Duration::MAX);
             let gathered = slot.add_command(b"", waiter, usize::MAX).err();
             let (waiter, mut reply) = oneshot::channel();
             let alone = Call::Propose {
@@ -332,7 +360,7 @@ mod tests {
                 command: command(&slot, MachineOperation::Apply(Payload::default())),
                 waiter,
             };
-            let is_proposed = machines.call(alone, true).is_some();
+            let is_proposed = machines.call(alone, true, 1).is_some();
             let refused = reply.try_recv().ok().flatten();
             assert_eq!(is_proposed, refused.is_none());
             [gathered, refused.and_then(Result::err)]

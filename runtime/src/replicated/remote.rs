@@ -22,22 +22,24 @@ use quorate_core::id::{MachineName, RequestId, Term};
 use quorate_core::node::Refusal;
 use quorate_core::payload::Payload;
 use quorate_core::replicated::StateMachine;
+use quorate_core::time::Time;
 use quorate_core::wire::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::commands::{self, COMMANDS_MAX, CommandWaiter, Commands, Reply, Waiter, parts};
+use super::commands::{self, COMMANDS_MAX, Caller, Commands, Reply, parts};
 use super::encoded;
+use super::pace::{BATCHES_IN_FLIGHT, Sent};
 use super::serving::{Outcome, Request, RequestKind};
 use crate::client::Client;
 use crate::error::Error;
 use crate::runtime::Runtime;
 use crate::yielding::yield_on_error;
 
-/// Requests of a kind that are on their way at a time; what comes meanwhile goes with the next.
-const REQUESTS_IN_FLIGHT: usize = 2;
 /// The client tries the next node after this time without an answer.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A request that is expected to be slow gets up to this long, which leaves time for another node.
+const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(6);
 /// After this time without an answer, the client begins to ask another node who leads.
 const LEADER_CHECK_DELAY: Duration = Duration::from_millis(100);
 /// It asks one node for this long, and each next one for twice as long: that one may hang, too.
@@ -124,7 +126,8 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
     /// Sets the timeout of this handle's calls. Default: 12 s. A longer one lets the retries of
     /// [`apply`](Self::apply) outlast an outage. A shorter one ends only the wait, with
     /// `Refusal::Unknown`: the client repeats a request that it has begun for 10 s in any case.
-    /// Concurrent calls of clones share a request, which lasts as long as one of them waits.
+    /// Concurrent calls of clones share a request, which lasts as long as one of them waits. Under
+    /// overload, a call that would not be answered in time fails unsent, with `Refusal::Busy`.
     ///
     /// The cluster remembers a client's last request until 4096 other clients have made a later
     /// one, however long that takes. If that many write while this client is cut off, a retry can
@@ -299,21 +302,9 @@ struct Requests<S: Runtime> {
 }
 
 struct State {
-    waiting: commands::Waiting<Caller>,
+    waiting: commands::Waiting,
     /// The client numbers that are free, with the last request of each.
     free: Vec<Number>,
-}
-
-/// A call that waits for its reply.
-struct Caller {
-    waiter: CommandWaiter,
-    timeout: Duration,
-}
-
-impl Waiter for Caller {
-    fn has_given_up(&self) -> bool {
-        self.waiter.has_given_up()
-    }
 }
 
 /// How long the request of these callers is repeated. It ends shortly before the longest timeout,
@@ -322,6 +313,14 @@ fn retry_time(callers: &[Caller]) -> Duration {
     let waiting = callers.iter().filter(|it| !it.has_given_up());
     let times = waiting.map(|it| it.timeout.saturating_sub(ATTEMPT_TIMEOUT));
     times.fold(RETRY_MIN, Duration::max)
+}
+
+/// The timeout of a request's first attempt. It is longer if a recent request took long, or if a
+/// single command exceeds the limit of a batch: another attempt would only begin anew.
+fn first_timeout(sent: &Sent, recent: Duration) -> Duration {
+    let batches = u32::try_from(sent.cost / sent.limit).unwrap_or(u32::MAX);
+    let expected = (ATTEMPT_TIMEOUT * batches).max(recent * 3);
+    expected.clamp(ATTEMPT_TIMEOUT, FIRST_ATTEMPT_MAX)
 }
 
 /// One client as the cluster knows it.
@@ -333,7 +332,7 @@ struct Number {
 impl<S: Runtime> Requests<S> {
     fn new(access: Arc<Access<S>>, machine: MachineName, is_write: bool) -> Arc<Requests<S>> {
         let numbers = access.lock().client.runtime().entropy();
-        let numbers = numbers.chunks_exact(8).take(REQUESTS_IN_FLIGHT).map(|it| {
+        let numbers = numbers.chunks_exact(8).take(BATCHES_IN_FLIGHT).map(|it| {
             let nonce = it.try_into().map_or(0, u64::from_le_bytes);
             let last = RequestId(0);
             Number { nonce, last }
@@ -354,10 +353,14 @@ impl<S: Runtime> Requests<S> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn now(&self) -> Time {
+        self.access.lock().client.runtime().now()
+    }
+
     async fn call(self: &Arc<Self>, data: &[u8], timeout: Duration) -> Result<Reply, Error> {
         let (waiter, reply) = oneshot::channel();
-        let caller = Caller { waiter, timeout };
         let client = self.access.lock().client.clone();
+        let caller = Caller::new(waiter, client.runtime().now(), timeout);
         if let Some(number) = yield_on_error::<S, _, _>(self.add(data, caller)).await? {
             client.runtime().spawn(self.clone().send_all(number));
         }
@@ -374,37 +377,43 @@ impl<S: Runtime> Requests<S> {
     }
 
     /// What is to be sent next; if there is nothing, the number is free.
-    fn next(&self, number: Number) -> Option<(Number, Commands<Caller>)> {
-        let mut state = self.lock();
-        let Some(commands) = state.waiting.next() else {
+    fn next(&self, number: Number) -> Option<(Number, Commands, Sent)> {
+        let (now, mut state) = (self.now(), self.lock());
+        let Some((commands, sent)) = state.waiting.next(now) else {
             state.free.push(number);
             return None;
         };
-        Some((number, commands))
+        Some((number, commands, sent))
     }
 
     /// Sends what waits under this client number, one request after the other.
     async fn send_all(self: Arc<Self>, mut free: Number) {
-        while let Some((mut number, Commands { data, mut waiters })) = self.next(free) {
+        while let Some((mut number, Commands { data, mut callers }, sent)) = self.next(free) {
             number.last = number.last.next();
             let data = Payload::from(data);
-            let replies = self.send(&number, data.clone(), &waiters).await;
-            // A node answers as many questions as fit a reply: a later request has the others.
+            let replies = self.send(&number, data.clone(), &callers, &sent).await;
+            let carried = replies.as_ref().ok().map(|answers| match self.is_write {
+                true => sent.cost,
+                false => answers.len().max(sent.cost),
+            });
+            let now = self.now();
+            self.lock()
+                .waiting
+                .pace
+                .on_end(now, sent, carried, RETRY_MIN);
+            // A node answers as many questions as fit a reply: the next request has the others.
             if !self.is_write
                 && let Ok(replies) = &replies
             {
-                let answered = parts(replies).count().clamp(1, waiters.len());
-                let unanswered = waiters.split_off(answered);
-                let mut state = self.lock();
-                for (question, waiter) in parts(&data).skip(answered).zip(unanswered) {
-                    let _caller_asks_again = state.waiting.add(question, waiter, COMMANDS_MAX);
-                }
+                let answered = parts(replies).count().clamp(1, callers.len());
+                let unanswered = parts(&data).skip(answered).zip(callers.drain(answered..));
+                self.lock().waiting.put_back(unanswered);
             }
             let may_pass = |it: &Error| may_pass_in_halves(it) || self.is_unanswered_question(it);
-            if replies.as_ref().is_err_and(may_pass) && waiters.len() > 1 {
-                self.lock().waiting.retry_in_halves(&data, waiters);
+            if replies.as_ref().is_err_and(may_pass) && callers.len() > 1 {
+                self.lock().waiting.retry_in_halves(&data, callers);
             } else {
-                let waiters = waiters.into_iter().map(|it| it.waiter).collect();
+                let waiters = callers.into_iter().map(|it| it.waiter).collect();
                 commands::answer(waiters, replies);
             }
             free = number;
@@ -416,22 +425,26 @@ impl<S: Runtime> Requests<S> {
         number: &Number,
         parts: Payload,
         callers: &[Caller],
+        sent: &Sent,
     ) -> Result<Payload, Error> {
         let (nonce, request) = (number.nonce, number.last);
         let request = Request {
             machine: self.machine.clone(),
             what: match self.is_write {
                 true => RequestKind::Apply { nonce, request },
-                false => RequestKind::Ask,
+                false => RequestKind::Ask {
+                    full_bytes: sent.limit,
+                },
             },
             parts,
         };
         let body = codec::to_vec(&request);
-        let start = self.access.lock().client.runtime().now();
+        let start = self.now();
         let end = || start + retry_time(callers);
         let mut busy_since = None;
         let (mut is_sent, mut forgotten, mut unanswered) = (false, 0, 0);
-        let (mut attempt_timeout, mut pause) = (ATTEMPT_TIMEOUT, PAUSE);
+        let first_timeout = first_timeout(sent, self.lock().waiting.pace.longest_sample());
+        let (mut attempt_timeout, mut pause) = (first_timeout, PAUSE);
         loop {
             let choice = self.access.choice().await;
             let client = &choice.client;
@@ -510,12 +523,14 @@ impl<S: Runtime> Requests<S> {
             let now = runtime.now();
             if !is_busy || now >= *busy_since.get_or_insert(now) + ATTEMPT_TIMEOUT {
                 busy_since = None;
-                let is_useless = is_forgotten
+                let is_late = matches!(error, Error::Timeout { .. });
+                // After a longer attempt there is no time for two more.
+                let is_useless = is_late && first_timeout > ATTEMPT_TIMEOUT
+                    || is_forgotten
                     || is_busy
                     || is_not_served
                     || has_hung
                     || matches!(error, Error::StateHalted { .. });
-                let is_late = matches!(error, Error::Timeout { .. });
                 self.access.leave(client, is_useless, is_late);
             }
         }
@@ -559,4 +574,26 @@ fn may_pass_in_halves(error: &Error) -> bool {
             | Error::TooLarge { .. }
             | Error::NotDecided(Refused::OutOfBounds)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::pace::Pace;
+    use super::*;
+
+    #[test]
+    fn first_attempt_is_longer_after_slow_requests_and_for_a_command_beyond_the_limit() {
+        let cases = [
+            (64, 5, 2000),
+            (1, 1500, 4500),
+            (1, 9000, 6000),
+            (128, 5, 4000),
+            (900, 5, 6000),
+        ];
+        for (kib, recent_ms, expected_ms) in cases {
+            let sent = Pace::default().on_sent(Time::ZERO, kib << 10);
+            let timeout = first_timeout(&sent, Duration::from_millis(recent_ms));
+            assert_eq!(timeout.as_millis(), expected_ms);
+        }
+    }
 }

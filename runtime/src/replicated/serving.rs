@@ -39,8 +39,9 @@ pub(crate) struct Request {
 pub(super) enum RequestKind {
     /// Apply commands, once for this number of the client.
     Apply { nonce: u64, request: RequestId },
-    /// Answer questions, from a state with everything acknowledged before.
-    Ask,
+    /// Answer questions, from a state with everything acknowledged before. Stop once the answers
+    /// have `full_bytes`.
+    Ask { full_bytes: usize },
 }
 
 /// The outcome for the client.
@@ -82,7 +83,7 @@ impl Request {
     /// The equivalent command, against which the sender's rights are checked.
     pub(crate) fn as_command(&self) -> Command {
         match self.what {
-            RequestKind::Ask => Command::ConfirmRead,
+            RequestKind::Ask { .. } => Command::ConfirmRead,
             RequestKind::Apply { .. } => Command::Propose {
                 request: None,
                 command: control::Command::Machine(self.machine_command()),
@@ -110,7 +111,9 @@ impl Request {
             None => Outcome::NotServed,
             Some(slot) => {
                 let done = match self.what {
-                    RequestKind::Ask => self.answer(&context, slot).await,
+                    RequestKind::Ask { full_bytes } => {
+                        self.answer(&context, slot, full_bytes).await
+                    }
                     RequestKind::Apply { .. } if !slot.can_apply(&self.parts) => {
                         Ok(Outcome::OtherType)
                     }
@@ -143,6 +146,7 @@ impl Request {
         &self,
         context: &Arc<NodeContext<S>>,
         slot: Arc<Slot>,
+        full_bytes: usize,
     ) -> Result<Outcome, Error> {
         slot.confirm_read(context, None).await?;
         let turn = slot.turn_to_read().await;
@@ -150,8 +154,8 @@ impl Request {
         let (runtime, asked, parts) = (context.runtime.clone(), slot.clone(), self.parts.clone());
         let answer = move || {
             let (_turn, end) = (turn, runtime.now() + ANSWERING_MAX);
-            let is_late = || runtime.now() >= end;
-            asked.answers.get().map(|answer| answer(&parts, &is_late))
+            let is_enough = |bytes| bytes >= full_bytes || runtime.now() >= end;
+            asked.answers.get().map(|answer| answer(&parts, &is_enough))
         };
         let answers = match is_on_disk {
             true => context

@@ -24,8 +24,9 @@ use quorate_core::payload::Payload;
 use quorate_core::replicated::{Replica, StateMachine, are_commands};
 use quorate_core::time::Time;
 
-use super::commands::{self, CommandWaiter, Commands};
+use super::commands::{self, Caller, CommandWaiter, Commands};
 use super::depth::Shallow;
+use super::pace::Sent;
 use super::turns::{Reading, Turns};
 use crate::error::Error;
 
@@ -90,6 +91,8 @@ pub(crate) enum Work {
     Decided {
         answer: Result<Answer, Refusal>,
         waiters: Vec<CommandWaiter>,
+        /// Unless the command was proposed by itself.
+        sent: Option<Sent>,
     },
     /// Everything that these reads must see stands before this.
     Confirmed {
@@ -117,6 +120,8 @@ pub(crate) struct Slot {
     pub(super) backlog: AtomicU64,
     /// Reads in the queue, also those whose callers have given up.
     pub(super) queued_reads: AtomicUsize,
+    /// Results of this node's proposals in the queue, likewise.
+    pub(super) queued_results: AtomicUsize,
     /// The host keeps the state on disk by itself.
     pub(super) is_on_disk: AtomicBool,
     /// Coordinates readers with the task, if the state is on disk.
@@ -136,9 +141,10 @@ pub(crate) struct Slot {
     pub(super) answers: OnceLock<Answers>,
 }
 
-/// Answers questions, one part each. It stops early once the given function returns true.
+/// Answers questions, one part each. It stops early once the given function, which gets the bytes
+/// so far, returns true.
 pub(super) type Answers =
-    Box<dyn Fn(&[u8], &dyn Fn() -> bool) -> Result<Vec<u8>, Unanswered> + Send + Sync>;
+    Box<dyn Fn(&[u8], &dyn Fn(usize) -> bool) -> Result<Vec<u8>, Unanswered> + Send + Sync>;
 
 /// Why questions get no answers.
 pub(super) enum Unanswered {
@@ -169,13 +175,23 @@ impl Slot {
     }
 
     /// Whether the machine takes new commands from this node.
-    pub(super) fn accepts_commands(&self) -> Result<(), Error> {
+    fn accepts_commands(&self) -> Result<(), Error> {
         match self.error() {
             Some(error) => Err(error),
             None if self.unapplied.load(Ordering::Relaxed) > UNAPPLIED_MAX => {
                 Err(Error::Refused(Refusal::Busy))
             }
             None => Ok(()),
+        }
+    }
+
+    /// Whether it takes a command that is proposed by itself. Nothing paces those, and short ones
+    /// could mean hours of work before they reach [`UNAPPLIED_MAX`].
+    pub(super) fn accepts_proposal(&self, proposals_max: usize) -> Result<(), Error> {
+        self.accepts_commands()?;
+        match self.queued_results.load(Ordering::Relaxed) < proposals_max {
+            true => Ok(()),
+            false => Err(Refusal::Busy.into()),
         }
     }
 
@@ -221,6 +237,7 @@ impl Slot {
             unapplied: AtomicUsize::new(0),
             backlog: AtomicU64::new(0),
             queued_reads: AtomicUsize::new(0),
+            queued_results: AtomicUsize::new(0),
             is_on_disk: AtomicBool::new(false),
             turns: Arc::default(),
             is_missing: AtomicBool::new(false),
@@ -259,12 +276,12 @@ impl Slot {
     pub(crate) fn add_command(
         &self,
         data: &[u8],
-        waiter: CommandWaiter,
+        caller: Caller,
         batch_max: usize,
     ) -> Result<bool, Error> {
         self.accepts_commands()?;
         let mut waiting = lock(&self.waiting);
-        waiting.commands.add(data, waiter, batch_max)?;
+        waiting.commands.add(data, caller, batch_max)?;
         Ok(!std::mem::replace(
             &mut waiting.are_commands_announced,
             true,
@@ -301,14 +318,33 @@ impl Slot {
         }
     }
 
-    /// The commands of the next entry.
-    pub(super) fn next_commands(&self) -> Option<Commands> {
-        lock(&self.waiting).commands.next()
+    /// The commands of the next entry. While the state is behind with earlier ones they stay here,
+    /// where they can still be refused.
+    pub(super) fn next_commands(&self, now: Time) -> Option<(Commands, Sent)> {
+        let commands = &mut lock(&self.waiting).commands;
+        match commands.pace.is_full() {
+            true => None,
+            false => commands.next(now),
+        }
+    }
+
+    /// Such an entry is applied, or has failed; true if the driver must be told.
+    pub(super) fn on_end(
+        &self,
+        now: Time,
+        sent: Sent,
+        is_applied: bool,
+        timeout: Duration,
+    ) -> bool {
+        let commands = &mut lock(&self.waiting).commands;
+        let (was_full, carried) = (commands.pace.is_full(), is_applied.then_some(sent.cost));
+        commands.pace.on_end(now, sent, carried, timeout);
+        was_full && !commands.is_empty()
     }
 
     /// Puts the commands of a refused entry back, as two entries.
-    pub(super) fn retry_in_halves(&self, data: &[u8], waiters: Vec<CommandWaiter>) {
-        lock(&self.waiting).commands.retry_in_halves(data, waiters);
+    pub(super) fn retry_in_halves(&self, data: &[u8], callers: Vec<Caller>) {
+        lock(&self.waiting).commands.retry_in_halves(data, callers);
     }
 
     /// All reads that have come so far.
@@ -316,13 +352,14 @@ impl Slot {
         std::mem::take(&mut lock(&self.waiting).reads)
     }
 
-    /// Called when the driver has taken what it could. Returns whether commands are left, and
-    /// whether reads are. If none are, the next caller must notify the driver again.
+    /// Called when the driver has taken what it could. Returns whether commands may go, and
+    /// whether reads may. If none are left, the next caller must notify the driver again.
     pub(super) fn settle(&self) -> (bool, bool) {
         let mut waiting = lock(&self.waiting);
         waiting.are_commands_announced = !waiting.commands.is_empty();
         waiting.are_reads_announced = !waiting.reads.is_empty();
-        (waiting.are_commands_announced, waiting.are_reads_announced)
+        let may_go = waiting.are_commands_announced && !waiting.commands.pace.is_full();
+        (may_go, waiting.are_reads_announced)
     }
 
     /// Passes work on to the task.

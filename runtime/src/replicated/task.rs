@@ -23,6 +23,7 @@ use quorate_core::wire::codec;
 use super::commands::{self, CommandWaiter};
 use super::depth::Shallow;
 use super::driving::Call;
+use super::pace::Sent;
 use super::slot::{Fetched, Opened, Queue, ReadWaiter, SharedReplica, Slot, Work, lock};
 use super::transfer;
 use crate::error::Error;
@@ -140,6 +141,8 @@ pub(super) struct Task<M> {
 #[derive(Default)]
 pub(super) struct Results {
     replies: Vec<(Vec<CommandWaiter>, Result<Payload, Error>)>,
+    /// Entries of gathered commands, and whether each was committed.
+    ended: Vec<(Sent, bool)>,
     pub(super) saved: Option<(LogIndex, Vec<u8>)>,
     /// Reads that may go on.
     confirmed: Vec<Reads>,
@@ -220,12 +223,19 @@ impl<M: StateMachine> Task<M> {
             let have_readers_waited = is_on_disk && self.slot.turns.give_back();
             let Results {
                 replies,
+                ended,
                 saved,
                 confirmed,
                 checksum,
                 halted,
                 missing,
             } = results;
+            for (sent, is_applied) in ended {
+                let (now, timeout) = (context.runtime.now(), context.proposal_timeout);
+                if self.slot.on_end(now, sent, is_applied, timeout) {
+                    self.slot.announce(&context);
+                }
+            }
             for (waiters, replies) in replies {
                 commands::answer(waiters, replies);
             }
@@ -283,7 +293,14 @@ impl<M: StateMachine> Task<M> {
         let mut batch = batch.into_iter();
         while let Some(work) = batch.next() {
             match work {
-                Work::Decided { answer, waiters } => {
+                Work::Decided {
+                    answer,
+                    waiters,
+                    sent,
+                } => {
+                    self.slot.queued_results.fetch_sub(1, Ordering::Relaxed);
+                    let is_applied = matches!(answer, Ok(Answer::Applied { outcome: Ok(_), .. }));
+                    results.ended.extend(sent.map(|it| (it, is_applied)));
                     self.on_decided(&replica, answer, waiters, &mut results);
                 }
                 Work::Confirmed { answer, waiters } => {

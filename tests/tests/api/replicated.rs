@@ -1436,6 +1436,27 @@ async fn slow_questions_are_answered_in_several_replies() {
     assert_eq!(all_of((0..3).map(ask)).await, [Ok(0), Ok(1), Ok(2)]);
 }
 
+/// As above. The replies double in size, because a new client does not know its link yet.
+#[tokio::test]
+async fn long_answers_come_in_replies_that_grow() {
+    static ARRIVED: AtomicU64 = AtomicU64::new(0);
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let state = node.replicated::<Counter>("c").await.expect("it runs");
+    state.answer(|_, (): ()| (ARRIVED.load(Relaxed), "x".repeat(70_000)));
+    leader(&node).await;
+    let remote = remote::<_, Counter>(&test_cluster, &node).await;
+    let ask = |_| async {
+        let answer = remote.ask::<(), (u64, String)>(()).await;
+        ARRIVED.fetch_add(1, Relaxed);
+        answer.expect("an answer").0
+    };
+    let before = all_of((0..16).map(ask)).await;
+    assert_eq!(before[..2], [0, 1]);
+    assert!(before.windows(2).any(|it| it[0] == it[1]), "{before:?}");
+}
+
 #[tokio::test]
 async fn question_that_panics_fails_alone() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -1506,8 +1527,11 @@ async fn follower_splits_batches_that_exceed_the_limit_of_the_leader_and_keeps_t
     let state = state.expect("it runs");
     assert_eq!(state.apply(String::new()).await, Ok(1));
 
-    // A full batch, and a short one that could overtake it.
-    let replies = all_of((0..1060).map(|_| state.apply("x".repeat(1000)))).await;
+    // A full batch and a short one that could overtake it, then many batches.
+    let mut replies = Vec::new();
+    for count in [70, 1060] {
+        replies.extend(all_of((0..count).map(|_| state.apply("x".repeat(1000)))).await);
+    }
     for (reply, nth) in replies.into_iter().zip(2..) {
         assert_eq!(reply, Ok(nth));
     }
@@ -2001,6 +2025,54 @@ async fn node_whose_state_hangs(
         }
     }
     (node, state, gate)
+}
+
+#[tokio::test]
+async fn commands_stay_out_of_the_log_while_the_state_is_behind_and_follow_when_it_continues() {
+    const BARRIERS: u64 = 20;
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let (node, state, gate) = node_whose_state_hangs(&cluster).await;
+    let state = state.within(TIMEOUT);
+    let barrier = async || {
+        node.propose(Command::Barrier)
+            .await
+            .expect("a quorum")
+            .index
+            .0
+    };
+    let (first, mut last, mut calls) = (barrier().await, 0, Vec::new());
+    for _ in 0..BARRIERS {
+        let mut call = Box::pin(all_of((0..512).map(|_| state.apply(()))));
+        assert_eq!(poll_once(&mut call).await, None);
+        calls.push(call);
+        last = barrier().await;
+    }
+    // Two batches, and perhaps an entry of the node itself.
+    assert!(last - first - BARRIERS <= 4, "{first} to {last}");
+    drop(gate);
+    for call in calls {
+        assert_eq!(call.await.into_iter().find_map(Result::err), None);
+    }
+}
+
+#[tokio::test]
+async fn numbered_commands_are_refused_while_too_many_wait_for_the_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let (node, state, gate) = node_whose_state_hangs(&cluster).await;
+    let state = state.within(TIMEOUT);
+    let apply = |client| state.apply_as(ClientId(client), RequestId(1), ());
+    for client in 1..=4096 {
+        assert_eq!(poll_once(apply(client)).await, None);
+        if client % 64 == 0 {
+            let _behind_them = node.propose(Command::Barrier).await.expect("a quorum");
+        }
+    }
+    assert_eq!(apply(0).await, Err(Refusal::Busy.into()));
+    drop(gate);
+    assert_eq!(state.read(|_| ()).await, Ok(()));
+    assert_eq!(apply(0).await, Ok(()));
 }
 
 #[tokio::test]

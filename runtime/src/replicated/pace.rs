@@ -1,0 +1,170 @@
+//! How long batches take, and how large the next one may be (decision 028).
+//!
+//! A batch that outlasts its timeout occupies the link or the state, and serves nobody. So batches
+//! start small, double while they end within a target time, and shrink when they do not.
+//!
+//! Example, with a target of 2 s: batches of 64, 128 and 256 KiB take 0.4, 0.8 and 1.6 s, so the
+//! limit becomes 320 KiB. Then other clients share the link, and a batch takes 4 s: 160 KiB.
+
+use std::time::Duration;
+
+use quorate_core::replicated::PART_HEAD;
+use quorate_core::time::Time;
+
+/// Batches of one queue that wait for the log at a time. More of them spread concurrent callers
+/// over more batches, each of which costs as much as one with all of them.
+pub(super) const BATCHES_IN_FLIGHT: usize = 2;
+
+/// The target time of a batch is its timeout divided by this.
+const TARGET_DIVISOR: u32 = 5;
+const LIMIT_START: usize = 64 << 10;
+/// Where the delay comes from a disk or a distance, smaller batches are no faster.
+const LIMIT_MIN: usize = 32 << 10;
+const LIMIT_MAX: usize = 1 << 20;
+/// A shorter command counts as this long, because it may still be slow to apply.
+const COST_MIN: usize = 128;
+
+/// What a command takes of the limit, in bytes.
+pub(super) fn cost_of(command: &[u8]) -> usize {
+    (PART_HEAD + command.len()).max(COST_MIN)
+}
+
+/// A batch that has left its queue, and is not answered yet.
+#[derive(Debug)]
+pub(crate) struct Sent {
+    at: Time,
+    pub(super) cost: usize,
+    /// The limit at that time.
+    pub(super) limit: usize,
+}
+
+/// What the batches of a queue have shown.
+#[derive(Debug)]
+pub(super) struct Pace {
+    limit: usize,
+    /// The cost of the batches that are not answered yet.
+    unanswered: usize,
+    /// How long two recent batches took, one after the other. One outage cannot have delayed both.
+    samples: [Duration; 2],
+    sampled_at: Time,
+}
+
+impl Default for Pace {
+    fn default() -> Pace {
+        Pace {
+            limit: LIMIT_START,
+            unanswered: 0,
+            samples: [Duration::ZERO; 2],
+            sampled_at: Time::ZERO,
+        }
+    }
+}
+
+impl Pace {
+    /// The highest cost of the next batch. A longer command goes alone.
+    pub(super) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Whether the next batch would only queue up behind the unanswered ones.
+    pub(super) fn is_full(&self) -> bool {
+        self.unanswered >= BATCHES_IN_FLIGHT * self.limit
+    }
+
+    pub(super) fn longest_sample(&self) -> Duration {
+        self.samples[0].max(self.samples[1])
+    }
+
+    pub(super) fn on_sent(&mut self, at: Time, cost: usize) -> Sent {
+        self.unanswered += cost;
+        let limit = self.limit;
+        Sent { at, cost, limit }
+    }
+
+    /// A batch has ended. `carried` is the cost of what it has carried, unless it has failed.
+    pub(super) fn on_end(
+        &mut self,
+        now: Time,
+        sent: Sent,
+        carried: Option<usize>,
+        timeout: Duration,
+    ) {
+        self.unanswered -= sent.cost;
+        let (took, target) = (now.since(sent.at), timeout / TARGET_DIVISOR);
+        let within_target = |cost: usize| {
+            let scaled = cost as u128 * target.as_nanos() / took.as_nanos().max(1);
+            usize::try_from(scaled).unwrap_or(usize::MAX)
+        };
+        if took > target {
+            // Its own cost says little: it may have waited behind a larger one.
+            self.limit = within_target(sent.limit).clamp(LIMIT_MIN, self.limit);
+        } else if let Some(cost) = carried {
+            self.limit = within_target(cost)
+                .min(2 * cost)
+                .clamp(self.limit, LIMIT_MAX);
+        }
+        if carried.is_some() && sent.at >= self.sampled_at {
+            (self.samples, self.sampled_at) = ([self.samples[1], took], now);
+        }
+    }
+
+    /// Whether a command has waited so long that it would probably time out on its way. Under
+    /// overload the oldest ones all have, so a queue that sent them would answer nobody in time.
+    /// A command in the first half of its timeout always goes, and renews the samples.
+    pub(super) fn is_too_late(&self, waited: Duration, timeout: Duration) -> bool {
+        let left = timeout.saturating_sub(waited);
+        left < waited && self.samples.iter().all(|took| left / 2 < *took)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// Two batches leave together, and end after `ms`. Returns the limit in KiB.
+    fn round(pace: &mut Pace, carried: Option<usize>, ms: u64) -> usize {
+        let (start, cost) = (pace.sampled_at, pace.limit());
+        for sent in [(); 2].map(|()| pace.on_sent(start, cost)) {
+            pace.on_end(start + Duration::from_millis(ms), sent, carried, TIMEOUT);
+        }
+        pace.limit() >> 10
+    }
+
+    #[test]
+    fn limit_follows_the_time_that_full_batches_take() {
+        let mut pace = Pace::default();
+        let limits = [400, 800, 1600, 4000, 60_000, 0, 1, 1, 1, 1, 1].map(|ms| {
+            let full = pace.limit();
+            round(&mut pace, Some(full), ms)
+        });
+        assert_eq!(
+            limits,
+            [128, 256, 320, 160, 32, 64, 128, 256, 512, 1024, 1024]
+        );
+    }
+
+    #[test]
+    fn small_batches_and_quick_refusals_leave_the_limit_and_timeouts_lower_it() {
+        let mut pace = Pace::default();
+        assert_eq!(round(&mut pace, Some(100), 1), 64);
+        assert_eq!(round(&mut pace, None, 1), 64);
+        assert_eq!(round(&mut pace, None, 10_000), 32);
+    }
+
+    #[test]
+    fn commands_are_too_late_under_overload_and_not_after_an_outage() {
+        let mut pace = Pace::default();
+        for carried in [None, None, Some(1)] {
+            round(&mut pace, carried, 9000);
+            assert!(!pace.is_too_late(9 * SECOND, TIMEOUT));
+        }
+        round(&mut pace, Some(1), 1000);
+        assert!(pace.is_too_late(9 * SECOND, TIMEOUT));
+        assert!(!pace.is_too_late(8 * SECOND, TIMEOUT));
+        assert!(!pace.is_too_late(SECOND / 2, SECOND));
+        assert!(!pace.is_too_late(9 * SECOND, Duration::MAX));
+    }
+}
