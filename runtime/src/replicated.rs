@@ -197,7 +197,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
 
     /// Sets the timeout of this handle's calls. Default: `control.proposal_timeout`. The node gives
     /// up an undecided command after that default in any case. Under overload, a command that
-    /// would not be answered in time fails earlier, with `Refusal::Busy`.
+    /// would not be answered in time may fail earlier, with `Refusal::Busy`.
     #[must_use]
     pub fn within(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);

@@ -18,8 +18,10 @@ pub(super) const BATCHES_IN_FLIGHT: usize = 2;
 /// The target time of a batch is its timeout divided by this.
 const TARGET_DIVISOR: u32 = 5;
 const LIMIT_START: usize = 64 << 10;
-/// Where the delay comes from a disk or a distance, smaller batches are no faster.
-const LIMIT_MIN: usize = 32 << 10;
+/// Where the delay comes from a disk or a distance, smaller batches are no faster. So they shrink
+/// below this only to end within twice the target time.
+const LIMIT_LOW: usize = 32 << 10;
+const LIMIT_MIN: usize = 1 << 10;
 const LIMIT_MAX: usize = 1 << 20;
 /// A shorter command counts as this long, because it may still be slow to apply.
 const COST_MIN: usize = 128;
@@ -97,7 +99,9 @@ impl Pace {
         };
         if took > target {
             // Its own cost says little: it may have waited behind a larger one.
-            self.limit = within_target(sent.limit).clamp(LIMIT_MIN, self.limit);
+            let fitting = within_target(sent.limit);
+            let wanted = LIMIT_LOW.clamp(fitting, 2 * fitting);
+            self.limit = wanted.clamp(LIMIT_MIN, self.limit);
         } else if let Some(cost) = carried {
             self.limit = within_target(cost)
                 .min(2 * cost)
@@ -136,7 +140,7 @@ mod tests {
     #[test]
     fn limit_follows_the_time_that_full_batches_take() {
         let mut pace = Pace::default();
-        let limits = [400, 800, 1600, 4000, 60_000, 0, 1, 1, 1, 1, 1].map(|ms| {
+        let limits = [400, 800, 1600, 4000, 16_000, 0, 1, 1, 1, 1, 1].map(|ms| {
             let full = pace.limit();
             round(&mut pace, Some(full), ms)
         });
@@ -151,7 +155,14 @@ mod tests {
         let mut pace = Pace::default();
         assert_eq!(round(&mut pace, Some(100), 1), 64);
         assert_eq!(round(&mut pace, None, 1), 64);
-        assert_eq!(round(&mut pace, None, 10_000), 32);
+        assert_eq!(round(&mut pace, None, 10_000), 25);
+    }
+
+    #[test]
+    fn small_batches_may_take_twice_the_target_time() {
+        let mut pace = Pace::default();
+        let limits = [4000, 4000, 8000, 3000, 600_000].map(|ms| round(&mut pace, Some(1), ms));
+        assert_eq!(limits, [32, 32, 16, 16, 1]);
     }
 
     #[test]

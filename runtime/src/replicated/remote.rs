@@ -127,7 +127,7 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
     /// [`apply`](Self::apply) outlast an outage. A shorter one ends only the wait, with
     /// `Refusal::Unknown`: the client repeats a request that it has begun for 10 s in any case.
     /// Concurrent calls of clones share a request, which lasts as long as one of them waits. Under
-    /// overload, a call that would not be answered in time fails unsent, with `Refusal::Busy`.
+    /// overload, a call that would not be answered in time may fail unsent, with `Refusal::Busy`.
     ///
     /// The cluster remembers a client's last request until 4096 other clients have made a later
     /// one, however long that takes. If that many write while this client is cut off, a retry can

@@ -328,16 +328,17 @@ impl Slot {
         }
     }
 
-    /// Such an entry is applied, or has failed; true if the driver must be told.
+    /// The task has got to the result of such an entry; true if the driver must be told. At a
+    /// follower whose log lags, that is before the entry itself.
     pub(super) fn on_end(
         &self,
         now: Time,
         sent: Sent,
-        is_applied: bool,
+        is_committed: bool,
         timeout: Duration,
     ) -> bool {
         let commands = &mut lock(&self.waiting).commands;
-        let (was_full, carried) = (commands.pace.is_full(), is_applied.then_some(sent.cost));
+        let (was_full, carried) = (commands.pace.is_full(), is_committed.then_some(sent.cost));
         commands.pace.on_end(now, sent, carried, timeout);
         was_full && !commands.is_empty()
     }
@@ -402,7 +403,11 @@ impl Slot {
     /// Fails all waiting work, because the node has ended.
     pub(crate) fn close(&self) {
         self.queue.close();
-        drop(std::mem::take(&mut *lock(&self.waiting)));
+        let mut waiting = lock(&self.waiting);
+        let mut failed = std::mem::take(&mut *waiting);
+        // The task may still end a batch.
+        waiting.commands.pace = std::mem::take(&mut failed.commands.pace);
+        drop((waiting, failed));
         drop(lock(&self.work).take());
         self.changed.notify(usize::MAX);
     }
@@ -484,6 +489,17 @@ impl Slots {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn batch_can_end_after_the_node_has_stopped() {
+        let slot = Slot::new(MachineName::new("accounts").expect("a name"));
+        let (waiter, _reply) = oneshot::channel();
+        let caller = Caller::new(waiter, Time::ZERO, Duration::MAX);
+        assert_eq!(slot.add_command(b"x", caller, 1024), Ok(true));
+        let (_, sent) = slot.next_commands(Time::ZERO).expect("a batch");
+        slot.close();
+        assert!(!slot.on_end(Time::ZERO, sent, true, Duration::MAX));
+    }
 
     #[test]
     fn missing_or_halted_state_is_a_problem() {

@@ -230,9 +230,9 @@ impl<M: StateMachine> Task<M> {
                 halted,
                 missing,
             } = results;
-            for (sent, is_applied) in ended {
+            for (sent, is_committed) in ended {
                 let (now, timeout) = (context.runtime.now(), context.proposal_timeout);
-                if self.slot.on_end(now, sent, is_applied, timeout) {
+                if self.slot.on_end(now, sent, is_committed, timeout) {
                     self.slot.announce(&context);
                 }
             }
@@ -299,8 +299,8 @@ impl<M: StateMachine> Task<M> {
                     sent,
                 } => {
                     self.slot.queued_results.fetch_sub(1, Ordering::Relaxed);
-                    let is_applied = matches!(answer, Ok(Answer::Applied { outcome: Ok(_), .. }));
-                    results.ended.extend(sent.map(|it| (it, is_applied)));
+                    let is_committed = matches!(answer, Ok(Answer::Applied { outcome: Ok(_), .. }));
+                    results.ended.extend(sent.map(|it| (it, is_committed)));
                     self.on_decided(&replica, answer, waiters, &mut results);
                 }
                 Work::Confirmed { answer, waiters } => {
