@@ -51,6 +51,17 @@ fn cluster_goes_on_after_joining_nodes_crash_with_stalled_disks() {
     assert_eq!(des::run(&plan, Options::default()).violation, None);
 }
 
+/// The first placement takes 256 entries, each of which leaves no room for a write.
+#[test]
+fn writes_go_on_between_placements_of_sessions_that_fill_the_backlog() {
+    let text = "scenario \"placements\"\nnodes 3\nconfig raft.uncommitted_bytes_max 295\n\
+                network latency 10ms\nclients 1 every 100ms from 1s\nsessions 1 every 200ms\n\
+                heal at 1s\nend at 20s\nexpect gap <= 1s";
+    let scenario = Scenario::parse("placements", text).unwrap();
+    let report = des::run(&scenario.plan(1).unwrap(), Options::default());
+    assert!(report.is_ok(), "{report:?}");
+}
+
 /// The majority that is left needs the vote of n2, which takes longer than an election timeout.
 #[test]
 fn majority_with_one_slow_disk_elects_a_leader() {

@@ -6,6 +6,9 @@
 //!
 //! * I1. They reach consensus in the order in which they came, whatever else is proposed.
 //! * I2. A batch is flushed when it reaches the limits of one message. Raft splits any excess.
+//! * I3. A batch has no deadline while Raft lacks room for it and the oldest proposal is internal.
+//!   I1 and I2 still flush it. Placements of sessions follow each other without a pause, and would
+//!   otherwise keep all writes out of a small backlog.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -43,6 +46,15 @@ impl Batch {
         let data = core::mem::replace(&mut self.commands, room);
         self.bytes = 0;
         Some(raft::Input::Propose { data })
+    }
+
+    /// Whether the batch waits for the commit of an internal proposal (I3).
+    #[inline]
+    pub(super) fn is_blocked(&self, proposed: &Proposed, raft: &raft::Raft) -> bool {
+        self.commands.first().is_some_and(|first| {
+            proposed.commands().next().is_some_and(Command::is_internal)
+                && raft.lacks_room_for(first.len())
+        })
     }
 
     /// At once while some wait, whatever the clock says.

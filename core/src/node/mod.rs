@@ -399,7 +399,7 @@ impl Node {
         }
     }
 
-    /// When to be stepped with [`Event::Tick`] at the latest. That is at once while writes wait to
+    /// When to be stepped with [`Event::Tick`] at the latest. That is at once while writes can
     /// go into the log together: as soon as no other event is ready.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
@@ -413,10 +413,15 @@ impl Node {
             return None;
         }
         let consensus = Deadline::earliest(self.raft.deadline(), self.control.deadline());
-        let own = Deadline::earliest(self.leave_deadline(), self.batch.deadline());
+        let own = Deadline::earliest(self.leave_deadline(), self.batch_deadline());
         let others = (self.other_deadline).unwrap_or_else(|| self.find_other_deadline());
         debug_assert_eq!(others, self.find_other_deadline());
         Deadline::earliest(Deadline::earliest(consensus, own), others)
+    }
+
+    fn batch_deadline(&self) -> Option<Deadline> {
+        let is_free = |_: &Deadline| !self.batch.is_blocked(&self.proposed, &self.raft);
+        self.batch.deadline().filter(is_free)
     }
 
     /// The first deadline of the subsystems that replication does not step.
@@ -435,7 +440,7 @@ impl Node {
     /// once, so their deadlines do not measure lateness.
     pub(super) fn note_lateness(&mut self) {
         let due = self.deadline().filter(|due| due.at <= self.now);
-        let due = due.filter(|due| due.why != Wake::Read && self.batch.deadline().is_none());
+        let due = due.filter(|due| due.why != Wake::Read && self.batch_deadline().is_none());
         if let Some(due) = due {
             self.health.on_late(self.now, self.now.since(due.at));
         }
@@ -461,7 +466,9 @@ impl Node {
         }
         self.on_adding_timer();
         self.ask_about_admissions();
-        if let Some(proposals) = self.batch.take() {
+        if self.batch_deadline().is_some()
+            && let Some(proposals) = self.batch.take()
+        {
             self.dispatch(Work::Raft(proposals));
         }
     }

@@ -714,7 +714,7 @@ impl Raft {
 ///
 /// A leader without a majority goes on leading until its quorum check, and a slow majority commits
 /// late. What its clients propose meanwhile takes memory and disk, so entries and bytes have a
-/// bound, and a proposal beyond it is refused at once instead of being kept waiting.
+/// bound, and Raft refuses a proposal beyond it at once.
 ///
 /// * B1. What Raft itself appends is never refused: the first entry of a term, the two entries of a
 ///   change of the voters. They are few, and without them nothing would be committed.
@@ -746,6 +746,12 @@ impl Raft {
             self.persist_own(now, before.next());
             self.stream_to_all();
         }
+    }
+
+    /// Whether an ordinary proposal is within the bounds by itself, but not beside the backlog.
+    pub(crate) fn lacks_room_for(&self, bytes: usize) -> bool {
+        log::size_of_data(bytes) <= self.config.uncommitted_bytes_max
+            && self.check_proposal(bytes, false) == Err(Rejection::Backlog)
     }
 
     fn check_proposal(&self, bytes: usize, is_internal: bool) -> Result<(), Rejection> {
