@@ -31,7 +31,7 @@ pub(super) struct Datagrams {
     in_flight: VecDeque<(SentSample, usize)>,
     pub(super) in_flight_bytes: u64,
     acked: u64,
-    /// Waiting messages whose copies are dropped.
+    /// Messages whose copies are dropped.
     originals: Vec<Original>,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Datagrams {
 struct Original {
     class: usize,
     hash: u64,
-    /// It has left when its class has sent this many more bytes.
+    /// It is forgotten when its class has sent this many more bytes, or all that it has.
     bytes_left: usize,
 }
 
@@ -57,16 +57,17 @@ impl Datagrams {
         queue.push(header, body, bytes_max)
     }
 
-    /// Remembers the hash of the last message of a class, until that has left.
-    pub(super) fn remember_last(&mut self, class: Priority, hash: u64) {
+    /// Remembers the hash of the last message of a class, until that has left and `len` more bytes
+    /// have followed it. On a busy link it needs that time to arrive and to be answered.
+    pub(super) fn remember_last(&mut self, class: Priority, hash: u64, len: usize) {
         self.originals.push(Original {
             class: class.index(),
             hash,
-            bytes_left: self.queues[class.index()].len(),
+            bytes_left: self.queues[class.index()].len() + len,
         });
     }
 
-    pub(super) fn is_waiting(&self, class: Priority, hash: u64) -> bool {
+    pub(super) fn remembers(&self, class: Priority, hash: u64) -> bool {
         (self.originals.iter()).any(|it| (it.class, it.hash) == (class.index(), hash))
     }
 
@@ -122,11 +123,13 @@ impl Datagrams {
         let start = record.len();
         self.queues[class].send(version, record);
         let len = record.len() - start;
+        let is_idle = self.queues[class].is_empty();
         self.originals.retain_mut(|it| {
-            if it.class == class {
-                it.bytes_left = it.bytes_left.saturating_sub(len);
+            if it.class != class {
+                return true;
             }
-            it.bytes_left > 0
+            it.bytes_left = it.bytes_left.saturating_sub(len);
+            it.bytes_left > 0 && !is_idle
         });
         if len >= BULK_BYTES_MIN {
             self.in_flight_bytes += len as u64;

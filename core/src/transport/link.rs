@@ -446,8 +446,8 @@ impl Link {
             .push(header, body, self.config.queue_bytes_max)
     }
 
-    /// As [`Link::submit`], but drops a long message if an equal one has not wholly left yet. On a
-    /// slow path, the copies would take most of the link.
+    /// As [`Link::submit`], but drops a long message if an equal one still waits, or has just left
+    /// a queue that is still busy. On a slow path, the copies would take most of the link.
     pub(crate) fn submit_coalescing(
         &mut self,
         priority: Priority,
@@ -458,9 +458,9 @@ impl Link {
             return self.submit(priority, code, body);
         }
         let hash = xxh3_of(code.into(), body);
-        if !self.datagrams.is_waiting(priority, hash) {
+        if !self.datagrams.remembers(priority, hash) {
             self.submit(priority, code, body)?;
-            self.datagrams.remember_last(priority, hash);
+            self.datagrams.remember_last(priority, hash, body.len());
         }
         Ok(())
     }

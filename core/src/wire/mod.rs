@@ -133,7 +133,7 @@ messages! {
 enum Queueing {
     InOrder,
     Overtakes,
-    /// Its sender repeats it by a timer. A long one is dropped if an equal one still waits.
+    /// Its sender repeats it by a timer. A long one is dropped if it closely follows an equal one.
     Coalesces,
 }
 

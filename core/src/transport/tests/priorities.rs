@@ -170,6 +170,21 @@ fn copy_of_a_long_message_is_dropped_until_the_original_has_left() {
 }
 
 #[test]
+fn copy_is_also_dropped_until_as_much_has_followed_the_original() {
+    for (segments, copies) in [(6, 1), (4, 2)] {
+        let (mut a, mut b) = large_pair();
+        let body = vec![0; segments * SEGMENT_BYTES];
+        a.link.submit_coalescing(Priority::High, 2, &body).unwrap();
+        a.send_node(Priority::High, 1, 1 << 20);
+        // The window holds 10 segments.
+        let mut received = b.receive(&a.transmit_all());
+        a.link.submit_coalescing(Priority::High, 2, &body).unwrap();
+        received.extend(exchange(&mut a, &mut b).1);
+        assert_eq!(received.len(), 1 + copies);
+    }
+}
+
+#[test]
 fn short_message_overtakes_between_the_frames_of_a_long_one() {
     let (mut a, mut b) = with_node_backlog();
     a.send_node(Priority::Critical, 2, 10);
