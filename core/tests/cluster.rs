@@ -5,7 +5,7 @@ mod harness;
 
 use harness::{Cluster, address, primary};
 use quorate_core::control::{self, Effect, PlacementCommand, Refused, RoleSpec, SessionCommand};
-use quorate_core::id::{Epoch, NodeId, RoleName};
+use quorate_core::id::{Epoch, NodeId, RequestId, RoleName};
 use quorate_core::membership::{MemberEvent, State};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::notice::Notice;
@@ -528,4 +528,20 @@ fn one_sync_of_many_appends_causes_one_acknowledgement_or_one_commit() {
         cluster.run_for(10);
         assert!(tickets.iter().all(|it| cluster.answers[it].is_ok()));
     }
+}
+
+#[test]
+fn request_is_a_retry_where_it_is_pending_and_everywhere_once_applied() {
+    let mut cluster = formed_cluster(3, 5);
+    let client = control::outside_client("test", 1);
+    let retries = |cluster: &Cluster, request| {
+        let views = [1, 2].map(|node| cluster.node(node).view());
+        views.map(|it| it.control().is_retry(client, RequestId(request), Epoch(0)))
+    };
+    let (request, command) = (Some((client, RequestId(1))), control::Command::Barrier);
+    cluster.command(1, Command::Propose { request, command });
+    assert_eq!(retries(&cluster, 1), [true, false]);
+    cluster.run_for(100);
+    assert_eq!(retries(&cluster, 1), [true, true]);
+    assert_eq!(retries(&cluster, 2), [false, false]);
 }

@@ -132,12 +132,13 @@ pub(crate) struct Driver<S: Runtime> {
 impl<S: Runtime> Driver<S> {
     /// Creates a driver that appends to the log that `records` was made for.
     pub(crate) fn new(parts: DriverParts<S>, records: Writer) -> Driver<S> {
+        let proposals_max = parts.node.view().config().control.proposals_max;
         Driver {
             parts,
             connections: BTreeMap::new(),
             unadmitted: BTreeMap::new(),
             waiting: BTreeMap::new(),
-            machines: Machines::default(),
+            machines: Machines::new(proposals_max),
             next_ticket: Ticket(1),
             actions: Vec::new(),
             body: Vec::new(),
@@ -300,8 +301,9 @@ impl<S: Runtime> Driver<S> {
             DriverEvent::Machine(call) => {
                 let view = self.parts.node.view();
                 let is_leader = view.raft().soft_state().role == Role::Leader;
-                let proposals_max = view.config().control.proposals_max;
-                match self.machines.call(call, is_leader, proposals_max) {
+                let is_retry =
+                    |client, request, epoch| view.control().is_retry(client, request, epoch);
+                match self.machines.call(call, is_leader, &is_retry) {
                     Some((command, asked)) => self.command(command, Waiting::Machine(asked)),
                     None => return None,
                 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use futures_lite::future::or;
-use quorate_core::control::{Guard, MachineCommand, MachineOperation, outside_client};
+use quorate_core::control::{Guard, outside_client};
 use quorate_core::id::{ClientId, Epoch, LogIndex, MachineName, RequestId, RoleName};
 use quorate_core::node::Refusal;
 use quorate_core::raft::SNAPSHOT_BYTES_MAX;
@@ -37,7 +37,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::changes::Changes;
-use self::commands::{COMMANDS_MAX, Caller, Reply, parts};
+use self::commands::{COMMANDS_MAX, Caller, Conditions, Reply, parts};
 use self::depth::{DEPTH_MAX, Shallow, is_too_deep};
 use self::driving::Call;
 use self::slot::{SharedReplica, Slot, Unanswered};
@@ -292,31 +292,28 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     ) -> Result<M::Reply, Error> {
         let data = encoded(&command)?;
         let (waiter, reply) = oneshot::channel();
-        if request.is_none() && self.guard.is_none() {
-            let context = self.manager.context()?;
+        let guard = self.guard.clone();
+        let context = self.manager.context()?;
+        let timeout = self.timeout.unwrap_or(context.proposal_timeout);
+        let caller = Caller::new(waiter, context.runtime.now(), timeout);
+        if let Some(request) = request {
+            let slot = self.slot.clone();
+            let call = Call::Numbered {
+                slot,
+                request,
+                guard,
+                data,
+                caller,
+            };
+            let sent = context.mailbox.send(DriverEvent::Machine(call)).await;
+            sent.map_err(|_| self.manager.stop_reason())?;
+        } else {
             let batch_max = context.transport.part_bytes(COMMANDS_MAX);
-            let timeout = self.timeout.unwrap_or(context.proposal_timeout);
-            let caller = Caller::new(waiter, context.runtime.now(), timeout);
-            let added = self.slot.add_command(&data, caller, batch_max);
+            let conditions = Conditions { request, guard };
+            let added = self.slot.add_command(&conditions, &data, caller, batch_max);
             if yield_on_error::<S, _, _>(added).await? {
                 self.slot.announce(context);
             }
-        } else {
-            let mut alone = Vec::with_capacity(data.len() + PART_HEAD);
-            push_part(&mut alone, |all| all.extend_from_slice(&data));
-            let propose = Call::Propose {
-                slot: self.slot.clone(),
-                request,
-                command: MachineCommand {
-                    machine: self.slot.name.clone(),
-                    guard: self.guard.clone(),
-                    operation: MachineOperation::Apply(alone.into()),
-                },
-                waiter,
-            };
-            let mailbox = &self.manager.context()?.mailbox;
-            let sent = mailbox.send(DriverEvent::Machine(propose)).await;
-            sent.map_err(|_| self.manager.stop_reason())?;
         }
         let replied = async { reply.await.map_err(|_| self.manager.stop_reason())? };
         let reply: Reply = self.limited(replied).await?;

@@ -369,6 +369,13 @@ impl Control {
         &self.state
     }
 
+    /// Whether a request needs no new entry: this node has its result, or waits for it.
+    #[must_use]
+    pub fn is_retry(&self, client: ClientId, request: RequestId, epoch: Epoch) -> bool {
+        self.state.last_request(client) == Some(request)
+            || self.pending.contains((client, request, epoch))
+    }
+
     /// Counters so far.
     #[must_use]
     pub fn stats(&self) -> Stats {

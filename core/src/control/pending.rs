@@ -71,6 +71,11 @@ impl Pending {
         self.len += usize::from(replaced.is_none());
     }
 
+    pub(super) fn contains(&self, key: Key) -> bool {
+        let slot = self.slots.get(usize::from(slot_of(key.0)));
+        matches!(slot, Some(Some(it)) if it.envelope.key() == key) || self.others.contains_key(&key)
+    }
+
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Proposal> {
         let slot = self.slots.get_mut(usize::from(slot_of(key.0)));
         let held = slot.and_then(|held| held.as_mut().filter(|it| it.envelope.key() == key));
@@ -121,6 +126,7 @@ mod tests {
             });
             let key = envelope.key();
             assert_eq!(table.get_mut(key), map.get_mut(&key));
+            assert_eq!(table.contains(key), map.contains_key(&key));
             if word & 0x100 == 0 {
                 assert_eq!(table.remove(key), map.remove(&key));
             } else {

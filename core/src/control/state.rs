@@ -185,6 +185,10 @@ impl State {
         (last.request == request && !mutant!(NoDedup)).then(|| last.answer(client, command))
     }
 
+    pub(super) fn last_request(&self, client: ClientId) -> Option<RequestId> {
+        self.clients.get(&client).map(|last| last.request)
+    }
+
     /// A role, if it was ever granted.
     #[must_use]
     pub fn role(&self, role: &RoleName) -> Option<RoleState> {

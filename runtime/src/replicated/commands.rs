@@ -3,13 +3,17 @@
 //! An example: 64 tasks call `apply` at once. The first command is proposed alone. The other 63
 //! gather meanwhile and become one entry: they share its record, its messages and its sync. Each
 //! task gets its own part of the replies.
+//!
+//! A guard and a request id apply to a whole entry. So only neighbours with the same guard share
+//! one, and a command with a request id has its own.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use quorate_core::control::MACHINE_COMMAND_MAX;
+use quorate_core::control::{Guard, MACHINE_COMMAND_MAX};
+use quorate_core::id::{ClientId, RequestId};
 use quorate_core::node::Refusal;
 use quorate_core::payload::Payload;
 use quorate_core::replicated::{PART_HEAD, next_part, push_part};
@@ -22,6 +26,8 @@ use crate::error::Error;
 
 /// Bytes of commands that may wait.
 const BYTES_MAX: usize = 64 << 20;
+/// What a caller adds to that. Otherwise millions of short commands could wait.
+const CALLER_BYTES: usize = 128;
 /// Bytes of the commands of one entry. An external client sends them with the name of the state, in
 /// one message.
 pub(super) const COMMANDS_MAX: usize = MACHINE_COMMAND_MAX - 256;
@@ -44,6 +50,12 @@ impl Caller {
             since,
             timeout,
         }
+    }
+
+    /// Sends the caller an error, and returns that too.
+    pub(super) fn refuse(self, error: Error) -> Error {
+        let _caller_gone = self.waiter.send(Err(error.clone()));
+        error
     }
 
     pub(super) fn has_given_up(&self) -> bool {
@@ -70,14 +82,40 @@ impl Reply {
     }
 }
 
+/// What decides whether the commands of an entry take effect.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Conditions {
+    pub(super) request: Option<(ClientId, RequestId)>,
+    pub(super) guard: Option<Guard>,
+}
+
+impl Conditions {
+    fn can_share_entry(&self, other: &Conditions) -> bool {
+        self.request.is_none() && self == other
+    }
+}
+
 /// Commands that go into the log together, and the caller of each.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Commands {
+    pub(crate) conditions: Conditions,
     pub(crate) data: Vec<u8>,
     pub(crate) callers: Vec<Caller>,
 }
 
 impl Commands {
+    fn new(conditions: &Conditions) -> Commands {
+        Commands {
+            conditions: conditions.clone(),
+            data: Vec::new(),
+            callers: Vec::new(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        self.data.len() + CALLER_BYTES * self.callers.len()
+    }
+
     fn add(&mut self, command: &[u8], caller: Caller) {
         push_part(&mut self.data, |data| data.extend_from_slice(command));
         self.callers.push(caller);
@@ -114,6 +152,15 @@ pub(crate) fn answer(waiters: Vec<CommandWaiter>, replies: Result<Payload, Error
     }
 }
 
+/// Whether an entry gains anything by waiting for earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ready {
+    /// More commands like its own may come meanwhile.
+    Gathering,
+    /// It has a request id, or other conditions than the command behind it.
+    Complete,
+}
+
 /// Commands that wait for the next entry.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
@@ -127,43 +174,60 @@ impl Waiting {
     /// earlier ones if that stays within `batch_max` bytes.
     pub(crate) fn add(
         &mut self,
+        conditions: &Conditions,
         command: &[u8],
         caller: Caller,
         batch_max: usize,
     ) -> Result<(), Error> {
         let len = command.len() + PART_HEAD;
-        while self.bytes + len > BYTES_MAX {
+        while self.bytes + len + CALLER_BYTES > BYTES_MAX {
             // During a long outage, nothing else takes abandoned commands out.
             let is_abandoned = |it: &&Commands| it.callers.iter().all(Caller::has_given_up);
-            let abandoned = self.entries.front().filter(is_abandoned);
-            self.bytes -= abandoned.ok_or(Error::Refused(Refusal::Busy))?.data.len();
+            let Some(abandoned) = self.entries.front().filter(is_abandoned) else {
+                return Err(caller.refuse(Refusal::Busy.into()));
+            };
+            self.bytes -= abandoned.bytes();
             self.entries.pop_front();
         }
-        let has_room = |last: &Commands| last.data.len() + len <= batch_max;
+        let has_room = |last: &Commands| {
+            last.conditions.can_share_entry(conditions) && last.data.len() + len <= batch_max
+        };
         if !self.entries.back().is_some_and(has_room) {
-            self.entries.push_back(Commands::default());
+            self.entries.push_back(Commands::new(conditions));
         }
         if let Some(last) = self.entries.back_mut() {
             last.add(command, caller);
         }
-        self.bytes += len;
+        self.bytes += len + CALLER_BYTES;
         Ok(())
     }
 
     /// Puts refused commands back at the front, as two entries. Repeated, this isolates the command
     /// that was the reason.
-    pub(crate) fn retry_in_halves(&mut self, data: &[u8], mut callers: Vec<Caller>) {
+    pub(crate) fn retry_in_halves(
+        &mut self,
+        conditions: &Conditions,
+        data: &[u8],
+        mut callers: Vec<Caller>,
+    ) {
         let middle = callers.len() / 2;
-        self.put_back(parts(data).skip(middle).zip(callers.drain(middle..)));
-        self.put_back(parts(data).zip(callers));
+        self.put_back(
+            conditions,
+            parts(data).skip(middle).zip(callers.drain(middle..)),
+        );
+        self.put_back(conditions, parts(data).zip(callers));
     }
 
     /// Puts commands back at the front, as one entry.
-    pub(super) fn put_back<'a>(&mut self, commands: impl Iterator<Item = (&'a [u8], Caller)>) {
-        let mut entry = Commands::default();
+    pub(super) fn put_back<'a>(
+        &mut self,
+        conditions: &Conditions,
+        commands: impl Iterator<Item = (&'a [u8], Caller)>,
+    ) {
+        let mut entry = Commands::new(conditions);
         commands.for_each(|(command, caller)| entry.add(command, caller));
         if !entry.callers.is_empty() {
-            self.bytes += entry.data.len();
+            self.bytes += entry.bytes();
             self.entries.push_front(entry);
         }
     }
@@ -171,10 +235,16 @@ impl Waiting {
     /// The commands of the next entry, without those whose callers have given up: they may have
     /// written something newer by another path since. Refuses those that are too late.
     pub(super) fn next(&mut self, now: Time) -> Option<(Commands, Sent)> {
-        while let Some(Commands { data, callers }) = self.entries.pop_front() {
-            self.bytes -= data.len();
+        while let Some(first) = self.entries.pop_front() {
+            self.bytes -= first.bytes();
+            let Commands {
+                conditions,
+                data,
+                callers,
+            } = first;
             let (mut cost, limit) = (0, self.pace.limit());
             let mut next = Commands {
+                conditions: conditions.clone(),
                 data: Vec::with_capacity(data.len().min(limit)),
                 callers: Vec::with_capacity(callers.len()),
             };
@@ -186,18 +256,28 @@ impl Waiting {
                     .pace
                     .is_too_late(now.since(caller.since), caller.timeout)
                 {
-                    let _caller_gone = caller.waiter.send(Err(Refusal::Busy.into()));
+                    caller.refuse(Refusal::Busy.into());
                 } else if !caller.has_given_up() {
                     cost += cost_of(command);
                     next.add(command, caller);
                 }
             }
-            self.put_back(rest);
+            self.put_back(&conditions, rest);
             if !next.callers.is_empty() {
                 return Some((next, self.pace.on_sent(now, cost)));
             }
         }
         None
+    }
+
+    /// The kind of the next entry, if one waits and the pace lets it go.
+    pub(super) fn ready(&self) -> Option<Ready> {
+        let first = self.entries.front().filter(|_| !self.pace.is_full())?;
+        let second = self.entries.get(1).unwrap_or(first);
+        Some(match first.conditions.can_share_entry(&second.conditions) {
+            true => Ready::Gathering,
+            false => Ready::Complete,
+        })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -209,6 +289,10 @@ impl Waiting {
 mod tests {
     use super::*;
 
+    const PLAIN: Conditions = Conditions {
+        request: None,
+        guard: None,
+    };
     const SECOND: Duration = Duration::from_secs(1);
 
     fn caller() -> (Caller, oneshot::Receiver<Result<Reply, Error>>) {
@@ -231,7 +315,7 @@ mod tests {
         let _replies = [30, 31, 32, 100, 1, 2].map(|kib| {
             let (caller, reply) = caller();
             waiting
-                .add(&vec![0; kib << 10], caller, COMMANDS_MAX)
+                .add(&PLAIN, &vec![0; kib << 10], caller, COMMANDS_MAX)
                 .unwrap();
             reply
         });
@@ -253,7 +337,7 @@ mod tests {
         for since in (0..60).map(|it| Time::ZERO + it * SECOND) {
             for (caller, reply) in [(); 20].map(|()| caller()) {
                 waiting
-                    .add(&[0; 10_000], Caller { since, ..caller }, 60_024)
+                    .add(&PLAIN, &[0; 10_000], Caller { since, ..caller }, 60_024)
                     .unwrap();
                 replies.push(reply);
             }
@@ -279,8 +363,8 @@ mod tests {
         let mut waiting = Waiting::default();
         let (one, mut first) = caller();
         let (two, mut second) = caller();
-        waiting.add(b"a", one, COMMANDS_MAX).unwrap();
-        waiting.add(b"b", two, COMMANDS_MAX).unwrap();
+        waiting.add(&PLAIN, b"a", one, COMMANDS_MAX).unwrap();
+        waiting.add(&PLAIN, b"b", two, COMMANDS_MAX).unwrap();
         let commands = next(&mut waiting).unwrap();
         assert!(waiting.is_empty() && waiting.bytes == 0);
         let mut replies = Vec::new();
@@ -303,31 +387,31 @@ mod tests {
         let refused = loop {
             let (waiter, receiver) = caller();
             receivers.push(receiver);
-            if let Err(error) = waiting.add(&half, waiter, COMMANDS_MAX) {
+            if let Err(error) = waiting.add(&PLAIN, &half, waiter, COMMANDS_MAX) {
                 break error;
             }
         };
         assert!(!refused.may_have_happened());
         assert_eq!(next(&mut waiting).map(|it| it.callers.len()), Some(2));
         let [(one, _first), (two, _second), (three, _third)] = [(); 3].map(|()| caller());
-        assert_eq!(waiting.add(&half, one, COMMANDS_MAX), Ok(()));
+        assert_eq!(waiting.add(&PLAIN, &half, one, COMMANDS_MAX), Ok(()));
         // Commands whose callers have given up make room.
         receivers.clear();
-        assert_eq!(waiting.add(&half, two, COMMANDS_MAX), Ok(()));
-        assert_eq!(waiting.add(&half, three, COMMANDS_MAX), Ok(()));
+        assert_eq!(waiting.add(&PLAIN, &half, two, COMMANDS_MAX), Ok(()));
+        assert_eq!(waiting.add(&PLAIN, &half, three, COMMANDS_MAX), Ok(()));
     }
 
     #[test]
     fn command_is_dropped_when_its_caller_has_given_up_before_it_is_proposed() {
         let mut waiting = Waiting::default();
         let [(one, first), (two, _second), (three, third)] = [(); 3].map(|()| caller());
-        waiting.add(b"a", one, COMMANDS_MAX).unwrap();
-        waiting.add(b"b", two, COMMANDS_MAX).unwrap();
+        waiting.add(&PLAIN, b"a", one, COMMANDS_MAX).unwrap();
+        waiting.add(&PLAIN, b"b", two, COMMANDS_MAX).unwrap();
         drop(first);
         let commands = next(&mut waiting).unwrap();
         assert_eq!(parts(&commands.data).collect::<Vec<_>>(), [b"b"]);
         assert_eq!(commands.callers.len(), 1);
-        waiting.add(b"c", three, COMMANDS_MAX).unwrap();
+        waiting.add(&PLAIN, b"c", three, COMMANDS_MAX).unwrap();
         drop(third);
         assert!(next(&mut waiting).is_none() && waiting.bytes == 0);
     }

@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_core::control::{self, MachineCommand, MachineOperation, Refused};
-use quorate_core::id::{ClientId, MachineName, RequestId};
+use quorate_core::control::{self, Guard, MachineCommand, MachineOperation, Refused};
+use quorate_core::id::{ClientId, Epoch, MachineName, RequestId};
 use quorate_core::node::{Answer, Command, MachineWork, Refusal};
 use quorate_core::payload::Payload;
-use quorate_core::replicated::Checksum;
-use quorate_core::replicated::kept_apart;
+use quorate_core::replicated::{Checksum, kept_apart, push_part};
 use quorate_core::time::Time;
 
-use super::commands::{Caller, CommandWaiter};
+use super::commands::{Caller, CommandWaiter, Commands, Conditions, Ready};
 use super::pace::{BATCHES_IN_FLIGHT, Sent};
 use super::slot::{ReadWaiter, Slot, Slots, Work};
 
@@ -24,10 +23,19 @@ const ALWAYS_FITS_BYTES: usize = 16 << 10;
 pub(crate) enum Call {
     /// Callers wait.
     Waiting(Arc<Slot>),
-    /// Propose this by itself.
+    /// Queue a command with a request id, unless it is a retry. In the queue, a retry could outlast
+    /// the memory of its first try, and its quick answer would mislead the pace.
+    Numbered {
+        slot: Arc<Slot>,
+        request: (ClientId, RequestId),
+        guard: Option<Guard>,
+        data: Vec<u8>,
+        caller: Caller,
+    },
+    /// Propose this at once: such a retry, or the commands that a client has gathered and paced.
     Propose {
         slot: Arc<Slot>,
-        request: Option<(ClientId, RequestId)>,
+        request: (ClientId, RequestId),
         command: MachineCommand,
         waiter: CommandWaiter,
     },
@@ -38,7 +46,7 @@ pub(crate) enum Call {
 /// Who waits for an answer of the node.
 pub(crate) enum MachineWaiter {
     /// The callers of an entry that gathered, and their commands.
-    Gathered(Arc<Slot>, Payload, Vec<Caller>, Sent),
+    Gathered(Arc<Slot>, Conditions, Payload, Vec<Caller>, Sent),
     Alone(Arc<Slot>, CommandWaiter),
     Reads(Arc<Slot>, Vec<ReadWaiter>),
     Nobody,
@@ -49,8 +57,11 @@ struct MachineState {
     slot: Arc<Slot>,
     /// For its task, from this round.
     work: Vec<Work>,
+    /// Undecided entries from the queue.
     entries_in_flight: usize,
-    /// The commands of the entry that was proposed last.
+    /// Those of them that have no request id.
+    batches_in_flight: usize,
+    /// The commands of the entry that was proposed last; 0 if it cannot be split.
     last_bytes: usize,
     /// The most that the leader is known to take. Its limit may be lower than this node's.
     fits_bytes: usize,
@@ -59,14 +70,22 @@ struct MachineState {
 }
 
 /// The driver's part.
-#[derive(Default)]
 pub(crate) struct Machines {
+    proposals_max: usize,
     all: BTreeMap<MachineName, MachineState>,
     /// Those whose callers may have to be served now.
     served: Vec<Arc<Slot>>,
 }
 
 impl Machines {
+    pub(crate) fn new(proposals_max: usize) -> Machines {
+        Machines {
+            proposals_max,
+            all: BTreeMap::new(),
+            served: Vec::new(),
+        }
+    }
+
     /// Work of the log.
     pub(crate) fn add(&mut self, slots: &Slots, work: MachineWork) {
         match work {
@@ -113,21 +132,54 @@ impl Machines {
         &mut self,
         call: Call,
         is_leader: bool,
-        proposals_max: usize,
+        is_retry: &dyn Fn(ClientId, RequestId, Epoch) -> bool,
     ) -> Option<(Command, MachineWaiter)> {
         match call {
             Call::Waiting(slot) => {
                 self.served.push(slot);
                 None
             }
+            Call::Numbered {
+                slot,
+                request,
+                guard,
+                data,
+                caller,
+            } => {
+                let epoch = guard.as_ref().map_or(Epoch(0), |it| it.epoch);
+                if !is_retry(request.0, request.1, epoch) {
+                    let request = Some(request);
+                    if slot
+                        .add_command(&Conditions { request, guard }, &data, caller, 0)
+                        .is_ok()
+                    {
+                        self.served.push(slot);
+                    }
+                    return None;
+                }
+                let mut alone = Vec::new();
+                push_part(&mut alone, |all| all.extend_from_slice(&data));
+                let command = command(&slot, guard, MachineOperation::Apply(alone.into()));
+                let waiter = caller.waiter;
+                self.call(
+                    Call::Propose {
+                        slot,
+                        request,
+                        command,
+                        waiter,
+                    },
+                    is_leader,
+                    is_retry,
+                )
+            }
             Call::Propose {
                 slot,
                 request,
                 command,
                 waiter,
-            } => match slot.accepts_proposal(proposals_max) {
+            } => match slot.accepts_proposal(self.proposals_max) {
                 Ok(()) => Some((
-                    propose(request, command),
+                    propose(Some(request), command),
                     MachineWaiter::Alone(slot, waiter),
                 )),
                 Err(error) => {
@@ -136,7 +188,7 @@ impl Machines {
                 }
             },
             Call::Check(slot, Checksum { from, sum }) => {
-                let command = command(&slot, MachineOperation::Check { from, sum });
+                let command = command(&slot, None, MachineOperation::Check { from, sum });
                 is_leader.then(|| (propose(None, command), MachineWaiter::Nobody))
             }
         }
@@ -149,19 +201,29 @@ impl Machines {
 
     /// The next command for callers that wait.
     pub(crate) fn next(&mut self, now: Time) -> Option<(Command, MachineWaiter)> {
+        // The node would refuse more than `proposals_max`, and its other callers need some room.
+        let entries_max = self.proposals_max - self.proposals_max / 4;
         while let Some(slot) = self.served.last().cloned() {
             let driven = self.of(&slot);
-            // The next entry would overtake one that is refused and retried.
-            let may_be_refused = driven.last_bytes > driven.fits_bytes;
-            if driven.entries_in_flight < if may_be_refused { 1 } else { BATCHES_IN_FLIGHT }
-                && let Some((commands, sent)) = slot.next_commands(now)
+            if let Some((commands, sent)) =
+                slot.next_commands(now, |it| driven.has_room(it, entries_max))
             {
+                let Commands {
+                    conditions,
+                    data,
+                    callers,
+                } = commands;
                 driven.entries_in_flight += 1;
-                driven.last_bytes = commands.data.len();
-                let data = Payload::from(commands.data);
-                let command = command(&slot, MachineOperation::Apply(data.clone()));
-                let asked = MachineWaiter::Gathered(slot, data, commands.callers, sent);
-                return Some((propose(None, command), asked));
+                driven.batches_in_flight += usize::from(conditions.request.is_none());
+                driven.last_bytes = if callers.len() > 1 { data.len() } else { 0 };
+                let data = Payload::from(data);
+                let guard = conditions.guard.clone();
+                let command = command(&slot, guard, MachineOperation::Apply(data.clone()));
+                let command = propose(conditions.request, command);
+                return Some((
+                    command,
+                    MachineWaiter::Gathered(slot, conditions, data, callers, sent),
+                ));
             }
             if !driven.is_confirming {
                 let reads = slot.take_reads();
@@ -171,9 +233,9 @@ impl Machines {
                 }
             }
             // A caller may have come since: then it has told nobody.
-            let ((has_commands, has_reads), driven) = (slot.settle(), self.of(&slot));
+            let ((ready, has_reads), driven) = (slot.settle(), self.of(&slot));
             // The next answer brings the driver back here.
-            if (!has_commands || driven.entries_in_flight > 0)
+            if ready.is_none_or(|it| !driven.has_room(it, entries_max))
                 && (!has_reads || driven.is_confirming)
             {
                 self.served.pop();
@@ -185,16 +247,17 @@ impl Machines {
     /// The node has answered. Its task passes the answer on, behind the work of the log so far.
     pub(crate) fn answered(&mut self, asked: MachineWaiter, answer: Result<Answer, Refusal>) {
         let (slot, work) = match asked {
-            MachineWaiter::Gathered(slot, data, mut callers, sent) => {
+            MachineWaiter::Gathered(slot, conditions, data, mut callers, sent) => {
                 let driven = self.of(&slot);
                 driven.entries_in_flight -= 1;
+                driven.batches_in_flight -= usize::from(conditions.request.is_none());
                 if let Ok(Answer::Applied { outcome, .. }) = &answer {
                     if outcome.is_ok() {
                         driven.fits_bytes = driven.fits_bytes.max(data.len());
                     } else if *outcome == Err(Refused::OutOfBounds) && callers.len() > 1 {
                         // No leader has appended it: otherwise the answer is `Unknown`.
                         driven.fits_bytes = ALWAYS_FITS_BYTES;
-                        slot.retry_in_halves(&data, std::mem::take(&mut callers));
+                        slot.retry_in_halves(&conditions, &data, std::mem::take(&mut callers));
                     }
                 }
                 let waiters = callers.into_iter().map(|it| it.waiter).collect();
@@ -231,7 +294,7 @@ impl Machines {
             slot.queued_results.fetch_add(1, Ordering::Relaxed);
         }
         self.of(&slot).work.push(work);
-        if slot.settle() != (false, false) {
+        if slot.settle() != (None, false) {
             self.served.push(slot);
         }
     }
@@ -260,17 +323,30 @@ impl MachineState {
             slot,
             work: Vec::new(),
             entries_in_flight: 0,
+            batches_in_flight: 0,
             last_bytes: 0,
             fits_bytes: ALWAYS_FITS_BYTES,
             is_confirming: false,
         }
     }
+
+    /// Whether the next entry may be proposed beside the undecided ones.
+    fn has_room(&self, next: Ready, entries_max: usize) -> bool {
+        // It would overtake one that is refused and retried.
+        let may_be_refused = self.last_bytes > self.fits_bytes;
+        let batches_max = match next {
+            _ if may_be_refused => 1,
+            Ready::Gathering => BATCHES_IN_FLIGHT,
+            Ready::Complete => entries_max,
+        };
+        self.batches_in_flight < batches_max && self.entries_in_flight < entries_max
+    }
 }
 
-fn command(slot: &Slot, operation: MachineOperation) -> MachineCommand {
+fn command(slot: &Slot, guard: Option<Guard>, operation: MachineOperation) -> MachineCommand {
     MachineCommand {
         machine: slot.name.clone(),
-        guard: None,
+        guard,
         operation,
     }
 }
@@ -286,8 +362,8 @@ mod tests {
     use std::time::Duration;
 
     use futures_channel::oneshot;
-    use quorate_core::id::LogIndex;
-    use quorate_core::replicated::{Entry, Replica, StateMachine, push_part};
+    use quorate_core::id::{LogIndex, RoleName};
+    use quorate_core::replicated::{Entry, Replica, StateMachine};
     use quorate_core::wire::codec;
 
     use super::super::task::{Storage, Task};
@@ -305,14 +381,17 @@ mod tests {
 
     #[test]
     fn read_does_not_wait_behind_commands() {
-        let (slots, mut machines) = (Slots::default(), Machines::default());
+        let (slots, mut machines) = (Slots::default(), Machines::new(12));
         let slot = slots.get(&MachineName::new("texts").unwrap());
         let mut callers = Vec::new();
         for nth in 0..=BATCHES_IN_FLIGHT {
             let (waiter, caller) = oneshot::channel();
             callers.push(caller);
             let waiter = Caller::new(waiter, Time::ZERO, Duration::MAX);
-            assert_eq!(slot.add_command(b"x", waiter, 1024), Ok(true));
+            assert_eq!(
+                slot.add_command(&Conditions::default(), b"x", waiter, 1024),
+                Ok(true)
+            );
             machines.served.push(slot.clone());
             let proposed = std::iter::from_fn(|| machines.next(Time::ZERO)).count();
             assert_eq!(proposed, usize::from(nth < BATCHES_IN_FLIGHT));
@@ -330,8 +409,65 @@ mod tests {
     }
 
     #[test]
+    fn only_an_entry_that_can_grow_waits_for_earlier_ones() {
+        let (slots, mut machines) = (Slots::default(), Machines::new(12));
+        let slot = slots.get(&MachineName::new("texts").unwrap());
+        let mut replies = Vec::new();
+        // Adds a command, and returns how many commands each entry has that is then proposed.
+        let mut add = |epoch, client: Option<u64>| {
+            let (role, epoch) = (RoleName::new("primary").unwrap(), Epoch(epoch));
+            let conditions = Conditions {
+                request: client.map(|it| (ClientId(it), RequestId(1))),
+                guard: Some(Guard { role, epoch }),
+            };
+            let (waiter, reply) = oneshot::channel();
+            replies.push(reply);
+            let caller = Caller::new(waiter, Time::ZERO, Duration::MAX);
+            if slot.add_command(&conditions, b"x", caller, 1024).unwrap() {
+                machines.served.push(slot.clone());
+            }
+            Vec::from_iter(std::iter::from_fn(|| {
+                let MachineWaiter::Gathered(.., callers, _) = machines.next(Time::ZERO)?.1 else {
+                    panic!("nobody reads");
+                };
+                Some(callers.len())
+            }))
+        };
+        assert_eq!([1, 2, 2].map(|client| add(1, Some(client))), [[1]; 3]);
+        assert_eq!([(); 5].map(|()| add(1, None).len()), [1, 1, 0, 0, 0]);
+        assert_eq!(add(2, None), [3]);
+        assert_eq!(add(2, Some(3)), [1, 1]);
+        // At most 9 of the node's 12 proposals.
+        assert_eq!([4, 5].map(|client| add(2, Some(client)).len()), [1, 0]);
+    }
+
+    #[test]
+    fn retry_bypasses_the_queue_with_the_same_command() {
+        let (slots, mut machines) = (Slots::default(), Machines::new(1));
+        let slot = slots.get(&MachineName::new("texts").unwrap());
+        let (role, epoch) = (RoleName::new("primary").unwrap(), Epoch(7));
+        let guard = Some(Guard { role, epoch });
+        let [(first, _reply), (retry, _)] = [false, true].map(|is_retry| {
+            let (waiter, reply) = oneshot::channel();
+            let call = Call::Numbered {
+                slot: slot.clone(),
+                request: (ClientId(1), RequestId(1)),
+                guard: guard.clone(),
+                data: b"x".into(),
+                caller: Caller::new(waiter, Time::ZERO, Duration::MAX),
+            };
+            (
+                machines.call(call, true, &|_, _, it| is_retry && it == epoch),
+                reply,
+            )
+        });
+        assert!(first.is_none());
+        assert_eq!(retry.unwrap().0, machines.next(Time::ZERO).unwrap().0);
+    }
+
+    #[test]
     fn commands_are_refused_while_too_many_are_not_applied_and_once_the_state_has_halted() {
-        let (slots, mut machines) = (Slots::default(), Machines::default());
+        let (slots, mut machines) = (Slots::default(), Machines::new(1));
         let slot = slots.get(&MachineName::new("texts").unwrap());
         let replica = || RwLock::new(Replica::new(Texts, LogIndex(0)));
         let (replica, queue) = slot.replica(replica).unwrap();
@@ -342,40 +478,51 @@ mod tests {
             let work = MachineWork::Apply {
                 index: LogIndex(index),
                 client: ClientId(index),
-                command: command(&slot, MachineOperation::Apply(data.clone())),
+                command: command(&slot, None, MachineOperation::Apply(data.clone())),
             };
             machines.add(&slots, work);
         }
         machines.flush();
 
-        // Callers that gather, and one by itself.
-        let mut refusals = || {
+        // Callers that gather, and a client.
+        let refusals = |machines: &mut Machines| {
             let (waiter, _reply) = oneshot::channel();
             let waiter = Caller::new(waiter, Time::ZERO, Duration::MAX);
-            let gathered = slot.add_command(b"", waiter, usize::MAX).err();
+            let gathered = slot
+                .add_command(&Conditions::default(), b"", waiter, usize::MAX)
+                .err();
             let (waiter, mut reply) = oneshot::channel();
             let alone = Call::Propose {
                 slot: slot.clone(),
-                request: None,
-                command: command(&slot, MachineOperation::Apply(Payload::default())),
+                request: (ClientId(1), RequestId(1)),
+                command: command(&slot, None, MachineOperation::Apply(Payload::default())),
                 waiter,
             };
-            let is_proposed = machines.call(alone, true, 1).is_some();
+            let is_proposed = machines.call(alone, true, &|_, _, _| false).is_some();
             let refused = reply.try_recv().ok().flatten();
             assert_eq!(is_proposed, refused.is_none());
             [gathered, refused.and_then(Result::err)]
         };
         let busy = Some(Error::Refused(Refusal::Busy));
-        assert_eq!(refusals(), [busy.clone(), busy]);
+        assert_eq!(refusals(&mut machines), [busy.clone(), busy.clone()]);
         let storage = Storage {
             write: |_, _| Ok(()),
             read: |_, _, _| Ok(()),
             on_disk: None,
         };
         let mut task = Task::new(slot.clone(), replica, storage);
-        task.perform(queue.unwrap().try_recv().unwrap());
-        assert_eq!(refusals(), [None, None]);
+        let queue = queue.unwrap();
+        task.perform(queue.try_recv().unwrap());
+        assert_eq!(refusals(&mut machines), [None, None]);
+
+        // Clients are also refused while `proposals_max` results wait for the task.
+        let asked = MachineWaiter::Alone(slot.clone(), oneshot::channel().0);
+        machines.answered(asked, Err(Refusal::Unknown));
+        machines.flush();
+        assert_eq!(refusals(&mut machines), [None, busy]);
+        task.perform(queue.try_recv().unwrap());
+        assert_eq!(refusals(&mut machines), [None, None]);
         slot.halt("a defect");
-        assert_eq!(refusals(), [slot.error(), slot.error()]);
+        assert_eq!(refusals(&mut machines), [slot.error(), slot.error()]);
     }
 }

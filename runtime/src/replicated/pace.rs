@@ -36,6 +36,8 @@ pub(super) fn cost_of(command: &[u8]) -> usize {
 pub(crate) struct Sent {
     at: Time,
     pub(super) cost: usize,
+    /// Its cost, or more if many short batches were on their way with it.
+    pub(super) load: usize,
     /// The limit at that time.
     pub(super) limit: usize,
 }
@@ -80,7 +82,13 @@ impl Pace {
     pub(super) fn on_sent(&mut self, at: Time, cost: usize) -> Sent {
         self.unanswered += cost;
         let limit = self.limit;
-        Sent { at, cost, limit }
+        let load = cost.max(self.unanswered / BATCHES_IN_FLIGHT);
+        Sent {
+            at,
+            cost,
+            load,
+            limit,
+        }
     }
 
     /// A batch has ended. `carried` is the cost of what it has carried, unless it has failed.
@@ -156,6 +164,18 @@ mod tests {
         assert_eq!(round(&mut pace, Some(100), 1), 64);
         assert_eq!(round(&mut pace, None, 1), 64);
         assert_eq!(round(&mut pace, None, 10_000), 25);
+    }
+
+    #[test]
+    fn many_short_batches_that_fill_the_window_double_it() {
+        let mut pace = Pace::default();
+        let all = [(); 128].map(|()| pace.on_sent(Time::ZERO, 1024));
+        assert!(pace.is_full());
+        for sent in all {
+            let carried = Some(sent.load);
+            pace.on_end(Time::from_millis(100), sent, carried, TIMEOUT);
+        }
+        assert_eq!(pace.limit(), 2 * LIMIT_START);
     }
 
     #[test]

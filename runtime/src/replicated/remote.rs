@@ -27,7 +27,7 @@ use quorate_core::wire::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::commands::{self, COMMANDS_MAX, Caller, Commands, Reply, parts};
+use super::commands::{self, COMMANDS_MAX, Caller, Commands, Conditions, Reply, parts};
 use super::encoded;
 use super::pace::{BATCHES_IN_FLIGHT, Sent};
 use super::serving::{Outcome, Request, RequestKind};
@@ -372,7 +372,9 @@ impl<S: Runtime> Requests<S> {
     /// Adds a command; with a number under which it is to be sent, if one is free.
     fn add(&self, data: &[u8], caller: Caller) -> Result<Option<Number>, Error> {
         let mut state = self.lock();
-        state.waiting.add(data, caller, COMMANDS_MAX)?;
+        state
+            .waiting
+            .add(&Conditions::default(), data, caller, COMMANDS_MAX)?;
         Ok(state.free.pop())
     }
 
@@ -388,7 +390,12 @@ impl<S: Runtime> Requests<S> {
 
     /// Sends what waits under this client number, one request after the other.
     async fn send_all(self: Arc<Self>, mut free: Number) {
-        while let Some((mut number, Commands { data, mut callers }, sent)) = self.next(free) {
+        while let Some((mut number, commands, sent)) = self.next(free) {
+            let Commands {
+                conditions,
+                data,
+                mut callers,
+            } = commands;
             number.last = number.last.next();
             let data = Payload::from(data);
             let replies = self.send(&number, data.clone(), &callers, &sent).await;
@@ -407,11 +414,13 @@ impl<S: Runtime> Requests<S> {
             {
                 let answered = parts(replies).count().clamp(1, callers.len());
                 let unanswered = parts(&data).skip(answered).zip(callers.drain(answered..));
-                self.lock().waiting.put_back(unanswered);
+                self.lock().waiting.put_back(&conditions, unanswered);
             }
             let may_pass = |it: &Error| may_pass_in_halves(it) || self.is_unanswered_question(it);
             if replies.as_ref().is_err_and(may_pass) && callers.len() > 1 {
-                self.lock().waiting.retry_in_halves(&data, callers);
+                self.lock()
+                    .waiting
+                    .retry_in_halves(&conditions, &data, callers);
             } else {
                 let waiters = callers.into_iter().map(|it| it.waiter).collect();
                 commands::answer(waiters, replies);

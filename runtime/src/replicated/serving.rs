@@ -123,7 +123,7 @@ impl Request {
                         let (waiter, reply) = oneshot::channel();
                         let propose = Call::Propose {
                             slot,
-                            request: Some((client, request)),
+                            request: (client, request),
                             command,
                             waiter,
                         };

@@ -24,7 +24,7 @@ use quorate_core::payload::Payload;
 use quorate_core::replicated::{Replica, StateMachine, are_commands};
 use quorate_core::time::Time;
 
-use super::commands::{self, Caller, CommandWaiter, Commands};
+use super::commands::{self, Caller, CommandWaiter, Commands, Conditions, Ready};
 use super::depth::Shallow;
 use super::pace::Sent;
 use super::turns::{Reading, Turns};
@@ -91,7 +91,7 @@ pub(crate) enum Work {
     Decided {
         answer: Result<Answer, Refusal>,
         waiters: Vec<CommandWaiter>,
-        /// Unless the command was proposed by itself.
+        /// Unless the commands bypassed the queue.
         sent: Option<Sent>,
     },
     /// Everything that these reads must see stands before this.
@@ -185,8 +185,8 @@ impl Slot {
         }
     }
 
-    /// Whether it takes a command that is proposed by itself. Nothing paces those, and short ones
-    /// could mean hours of work before they reach [`UNAPPLIED_MAX`].
+    /// Whether it takes commands that bypass the queue. This node does not pace those, and short
+    /// ones could mean hours of work before they reach [`UNAPPLIED_MAX`].
     pub(super) fn accepts_proposal(&self, proposals_max: usize) -> Result<(), Error> {
         self.accepts_commands()?;
         match self.queued_results.load(Ordering::Relaxed) < proposals_max {
@@ -272,20 +272,22 @@ impl Slot {
         check.is_some_and(|check| catch_unwind(|| check(commands)).unwrap_or(false))
     }
 
-    /// Adds a command; true if the driver must be told.
+    /// Adds a command; true if the driver must be told. An error also goes to `caller`.
     pub(crate) fn add_command(
         &self,
+        conditions: &Conditions,
         data: &[u8],
         caller: Caller,
         batch_max: usize,
     ) -> Result<bool, Error> {
-        self.accepts_commands()?;
+        if let Err(error) = self.accepts_commands() {
+            return Err(caller.refuse(error));
+        }
         let mut waiting = lock(&self.waiting);
-        waiting.commands.add(data, caller, batch_max)?;
-        Ok(!std::mem::replace(
-            &mut waiting.are_commands_announced,
-            true,
-        ))
+        let before = waiting.commands.ready();
+        waiting.commands.add(conditions, data, caller, batch_max)?;
+        let was_announced = std::mem::replace(&mut waiting.are_commands_announced, true);
+        Ok(!was_announced || waiting.commands.ready() != before)
     }
 
     /// Adds a read; true if the driver must be told.
@@ -320,12 +322,13 @@ impl Slot {
 
     /// The commands of the next entry. While the state is behind with earlier ones they stay here,
     /// where they can still be refused.
-    pub(super) fn next_commands(&self, now: Time) -> Option<(Commands, Sent)> {
+    pub(super) fn next_commands(
+        &self,
+        now: Time,
+        has_room: impl Fn(Ready) -> bool,
+    ) -> Option<(Commands, Sent)> {
         let commands = &mut lock(&self.waiting).commands;
-        match commands.pace.is_full() {
-            true => None,
-            false => commands.next(now),
-        }
+        has_room(commands.ready()?).then(|| commands.next(now))?
     }
 
     /// The task has got to the result of such an entry; true if the driver must be told. At a
@@ -338,14 +341,21 @@ impl Slot {
         timeout: Duration,
     ) -> bool {
         let commands = &mut lock(&self.waiting).commands;
-        let (was_full, carried) = (commands.pace.is_full(), is_committed.then_some(sent.cost));
+        let (was_full, carried) = (commands.pace.is_full(), is_committed.then_some(sent.load));
         commands.pace.on_end(now, sent, carried, timeout);
-        was_full && !commands.is_empty()
+        was_full && commands.ready().is_some()
     }
 
     /// Puts the commands of a refused entry back, as two entries.
-    pub(super) fn retry_in_halves(&self, data: &[u8], callers: Vec<Caller>) {
-        lock(&self.waiting).commands.retry_in_halves(data, callers);
+    pub(super) fn retry_in_halves(
+        &self,
+        conditions: &Conditions,
+        data: &[u8],
+        callers: Vec<Caller>,
+    ) {
+        lock(&self.waiting)
+            .commands
+            .retry_in_halves(conditions, data, callers);
     }
 
     /// All reads that have come so far.
@@ -353,14 +363,13 @@ impl Slot {
         std::mem::take(&mut lock(&self.waiting).reads)
     }
 
-    /// Called when the driver has taken what it could. Returns whether commands may go, and
+    /// Called when the driver has taken what it could. Returns which commands may go, and
     /// whether reads may. If none are left, the next caller must notify the driver again.
-    pub(super) fn settle(&self) -> (bool, bool) {
+    pub(super) fn settle(&self) -> (Option<Ready>, bool) {
         let mut waiting = lock(&self.waiting);
         waiting.are_commands_announced = !waiting.commands.is_empty();
         waiting.are_reads_announced = !waiting.reads.is_empty();
-        let may_go = waiting.are_commands_announced && !waiting.commands.pace.is_full();
-        (may_go, waiting.are_reads_announced)
+        (waiting.commands.ready(), waiting.are_reads_announced)
     }
 
     /// Passes work on to the task.
@@ -495,8 +504,11 @@ mod tests {
         let slot = Slot::new(MachineName::new("accounts").expect("a name"));
         let (waiter, _reply) = oneshot::channel();
         let caller = Caller::new(waiter, Time::ZERO, Duration::MAX);
-        assert_eq!(slot.add_command(b"x", caller, 1024), Ok(true));
-        let (_, sent) = slot.next_commands(Time::ZERO).expect("a batch");
+        assert_eq!(
+            slot.add_command(&Conditions::default(), b"x", caller, 1024),
+            Ok(true)
+        );
+        let (_, sent) = slot.next_commands(Time::ZERO, |_| true).expect("a batch");
         slot.close();
         assert!(!slot.on_end(Time::ZERO, sent, true, Duration::MAX));
     }

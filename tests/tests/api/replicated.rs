@@ -283,6 +283,21 @@ async fn replaced_holder_of_a_role_changes_nothing() {
         matches!(error, Error::NotDecided(Refused::StaleEpoch { current, .. }) if current == held)
     );
     assert_eq!(latest(&catalog).await.tables.len(), 1);
+
+    // Commands that wait together keep their own guards.
+    let handles = [&holder, &holder, &replaced, &replaced, &catalog, &replaced].repeat(20);
+    let calls = handles
+        .iter()
+        .zip(0..)
+        .map(|(it, nth)| it.apply(create(format!("t{nth}"))));
+    let errors = Vec::from_iter(
+        all_of(calls)
+            .await
+            .into_iter()
+            .map(|it| it.err() == Some(error.clone())),
+    );
+    assert_eq!(errors, [false, false, true, true, false, true].repeat(20));
+    assert_eq!(latest(&catalog).await.tables.len(), 61);
 }
 
 /// A state that serde cannot deserialise without field names, which are not saved.
@@ -2057,22 +2072,30 @@ async fn commands_stay_out_of_the_log_while_the_state_is_behind_and_follow_when_
 }
 
 #[tokio::test]
-async fn numbered_commands_are_refused_while_too_many_wait_for_the_state() {
+async fn numbered_commands_stay_out_of_the_log_while_the_state_is_behind() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
     let (node, state, gate) = node_whose_state_hangs(&cluster).await;
     let state = state.within(TIMEOUT);
     let apply = |client| state.apply_as(ClientId(client), RequestId(1), ());
-    for client in 1..=4096 {
-        assert_eq!(poll_once(apply(client)).await, None);
-        if client % 64 == 0 {
-            let _behind_them = node.propose(Command::Barrier).await.expect("a quorum");
-        }
+    let (mut last, mut calls) = (0, Vec::new());
+    for first in (0..2000).step_by(100) {
+        let mut call = Box::pin(all_of((first..first + 100).map(apply)));
+        assert_eq!(poll_once(&mut call).await, None);
+        calls.push(call);
+        last = node
+            .propose(Command::Barrier)
+            .await
+            .expect("a quorum")
+            .index
+            .0;
     }
-    assert_eq!(apply(0).await, Err(Refusal::Busy.into()));
+    // The first window holds 1024 short commands.
+    assert!((1024..1100).contains(&last), "{last}");
     drop(gate);
-    assert_eq!(state.read(|_| ()).await, Ok(()));
-    assert_eq!(apply(0).await, Ok(()));
+    for call in calls {
+        assert_eq!(call.await.into_iter().find_map(Result::err), None);
+    }
 }
 
 #[tokio::test]
