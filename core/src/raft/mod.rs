@@ -436,7 +436,7 @@ pub struct Raft {
     /// The last snapshot that was due was too large.
     was_snapshot_too_large: bool,
     commit: LogIndex,
-    /// The commit index of the leader, as it said last.
+    /// The highest commit index that the latest leader has named.
     leader_commit: LogIndex,
     /// As leader: the bytes of the entries above the commit index.
     uncommitted_bytes: usize,

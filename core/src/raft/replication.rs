@@ -780,8 +780,7 @@ impl Raft {
         if let Err(broken) = self.check_append(from, &append) {
             return self.fault(from, broken);
         }
-        if self.follow(now, from, append.term) {
-            self.leader_commit = append.commit;
+        if self.follow(now, from, append.term, append.commit) {
             self.take_entries(now, from, append);
         }
     }
@@ -790,7 +789,7 @@ impl Raft {
         if from == self.me || self.is_second_leader(from, heartbeat.term) {
             return self.fault(from, PeerFault::ConflictingLeader);
         }
-        if self.follow(now, from, heartbeat.term) {
+        if self.follow(now, from, heartbeat.term, heartbeat.commit) {
             // A log that ends with an entry of this leader is a prefix of its log (§3.5).
             let last = self.log.last_index();
             if self.log.term_at(last) == Some(heartbeat.term) {
@@ -804,13 +803,17 @@ impl Raft {
 
     /// Follows the sender of a leader's message, and returns true, if it may lead in that term.
     #[inline]
-    pub(super) fn follow(&mut self, now: Time, from: NodeId, term: Term) -> bool {
+    pub(super) fn follow(&mut self, now: Time, from: NodeId, term: Term, commit: LogIndex) -> bool {
         if term < self.term {
             self.reject_old_leader(from);
             return false;
         }
         if !self.is_eligible(now, from, term) {
             return false;
+        }
+        // A heartbeat with a later commit index may have overtaken this message.
+        if commit > self.leader_commit || (term, Some(from)) != (self.term, self.leader) {
+            self.leader_commit = commit;
         }
         self.on_leader_contact(now, from, term);
         true

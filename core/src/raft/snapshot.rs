@@ -304,10 +304,9 @@ impl Raft {
         let Some(empty) = Assembly::of(&part.of).filter(|_| part.of.term <= term) else {
             return self.fault(from, PeerFault::WrongSnapshot);
         };
-        if !self.follow(now, from, term) {
+        if !self.follow(now, from, term, install.commit) {
             return;
         }
-        self.leader_commit = install.commit;
         let (index, last) = (part.of.index, part.of.term);
         if index <= self.commit || self.log.term_at(index) == Some(last) {
             self.commit_up_to(index);

@@ -54,6 +54,16 @@ fn heartbeat_commits_the_entries_that_have_arrived_from_its_sender() {
 }
 
 #[test]
+fn heartbeat_shows_the_lag_and_the_appends_that_it_overtook_do_not_hide_it() {
+    let mut raft = machine(1, Recovered::default());
+    receive(&mut raft, 10, 2, heartbeat(7, 900));
+    receive(&mut raft, 20, 2, append(1, (0, 0), 1, &[1, 1]));
+    assert_eq!(raft.known_commit(), LogIndex(900));
+    receive(&mut raft, 30, 3, append(2, (2, 1), 2, &[]));
+    assert_eq!(raft.known_commit(), LogIndex(2), "another leader");
+}
+
+#[test]
 fn read_is_confirmed_by_a_new_heartbeat_that_overtakes() {
     let (mut raft, ticket, index) = (with_backlog(), Ticket(5), LogIndex(1));
     do_step(&mut raft, 1011, Input::Read { ticket });
