@@ -37,7 +37,7 @@ pub(crate) struct Sent {
     at: Time,
     pub(super) cost: usize,
     /// Its cost, or more if many short batches were on their way with it.
-    pub(super) load: usize,
+    load: usize,
     /// The limit at that time.
     pub(super) limit: usize,
 }
@@ -105,14 +105,19 @@ impl Pace {
             let scaled = cost as u128 * target.as_nanos() / took.as_nanos().max(1);
             usize::try_from(scaled).unwrap_or(usize::MAX)
         };
-        if took > target {
-            // Its own cost says little: it may have waited behind a larger one.
-            let fitting = within_target(sent.limit);
+        let load = sent.load.max(carried.unwrap_or(0));
+        let fitting = within_target(load.min(sent.limit));
+        if took > 2 * target {
+            // From the load, since the limit may be far above it (compare RFC 5681 §3.1).
             let wanted = LIMIT_LOW.clamp(fitting, 2 * fitting);
             self.limit = wanted.clamp(LIMIT_MIN, self.limit);
-        } else if let Some(cost) = carried {
-            self.limit = within_target(cost)
-                .min(2 * cost)
+        } else if took > target {
+            let lowered = within_target(sent.limit).max(LIMIT_LOW).min(self.limit);
+            // After an outage it grows again, but not so far that it would soon have to shrink.
+            self.limit = lowered.max(LIMIT_LOW.min(fitting * 3 / 2));
+        } else if carried.is_some() {
+            self.limit = within_target(load)
+                .min(2 * load)
                 .clamp(self.limit, LIMIT_MAX);
         }
         if carried.is_some() && sent.at >= self.sampled_at {
@@ -138,7 +143,7 @@ mod tests {
 
     /// Two batches leave together, and end after `ms`. Returns the limit in KiB.
     fn round(pace: &mut Pace, carried: Option<usize>, ms: u64) -> usize {
-        let (start, cost) = (pace.sampled_at, pace.limit());
+        let (start, cost) = (pace.sampled_at, carried.unwrap_or(pace.limit()));
         for sent in [(); 2].map(|()| pace.on_sent(start, cost)) {
             pace.on_end(start + Duration::from_millis(ms), sent, carried, TIMEOUT);
         }
@@ -172,8 +177,7 @@ mod tests {
         let all = [(); 128].map(|()| pace.on_sent(Time::ZERO, 1024));
         assert!(pace.is_full());
         for sent in all {
-            let carried = Some(sent.load);
-            pace.on_end(Time::from_millis(100), sent, carried, TIMEOUT);
+            pace.on_end(Time::from_millis(100), sent, Some(1024), TIMEOUT);
         }
         assert_eq!(pace.limit(), 2 * LIMIT_START);
     }
@@ -181,8 +185,19 @@ mod tests {
     #[test]
     fn small_batches_may_take_twice_the_target_time() {
         let mut pace = Pace::default();
-        let limits = [4000, 4000, 8000, 3000, 600_000].map(|ms| round(&mut pace, Some(1), ms));
+        let limits = [4000, 4000, 8000, 3000, 600_000].map(|ms| round(&mut pace, None, ms));
         assert_eq!(limits, [32, 32, 16, 16, 1]);
+    }
+
+    #[test]
+    fn slow_batches_far_below_the_limit_shrink_at_once_and_grow_again_on_a_slow_path() {
+        let mut pace = Pace::default();
+        assert_eq!(round(&mut pace, Some(8 << 10), 8000), 4);
+        for _ in 0..20 {
+            let full = pace.limit();
+            round(&mut pace, Some(full), 2500);
+        }
+        assert_eq!(pace.limit(), LIMIT_LOW);
     }
 
     #[test]

@@ -341,7 +341,7 @@ impl Slot {
         timeout: Duration,
     ) -> bool {
         let commands = &mut lock(&self.waiting).commands;
-        let (was_full, carried) = (commands.pace.is_full(), is_committed.then_some(sent.load));
+        let (was_full, carried) = (commands.pace.is_full(), is_committed.then_some(sent.cost));
         commands.pace.on_end(now, sent, carried, timeout);
         was_full && commands.ready().is_some()
     }
