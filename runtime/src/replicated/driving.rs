@@ -272,6 +272,7 @@ impl Machines {
                 )
             }
             MachineWaiter::Alone(slot, waiter) => {
+                slot.queued_results.fetch_add(1, Ordering::Relaxed);
                 let (waiters, sent) = (vec![waiter], None);
                 (
                     slot,
@@ -290,9 +291,6 @@ impl Machines {
             }
             MachineWaiter::Nobody => return,
         };
-        if let Work::Decided { .. } = work {
-            slot.queued_results.fetch_add(1, Ordering::Relaxed);
-        }
         self.of(&slot).work.push(work);
         if slot.settle() != (None, false) {
             self.served.push(slot);
@@ -462,7 +460,11 @@ mod tests {
             )
         });
         assert!(first.is_none());
-        assert_eq!(retry.unwrap().0, machines.next(Time::ZERO).unwrap().0);
+        let (command, asked) = machines.next(Time::ZERO).unwrap();
+        assert_eq!(retry.unwrap().0, command);
+        // Paced commands take no room from retries and clients.
+        machines.answered(asked, Err(Refusal::Unknown));
+        assert_eq!(slot.accepts_proposal(1), Ok(()));
     }
 
     #[test]

@@ -120,7 +120,7 @@ pub(crate) struct Slot {
     pub(super) backlog: AtomicU64,
     /// Reads in the queue, also those whose callers have given up.
     pub(super) queued_reads: AtomicUsize,
-    /// Results of this node's proposals in the queue, likewise.
+    /// Results of this node's unpaced proposals in the queue, likewise.
     pub(super) queued_results: AtomicUsize,
     /// The host keeps the state on disk by itself.
     pub(super) is_on_disk: AtomicBool,

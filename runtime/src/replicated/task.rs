@@ -298,7 +298,9 @@ impl<M: StateMachine> Task<M> {
                     waiters,
                     sent,
                 } => {
-                    self.slot.queued_results.fetch_sub(1, Ordering::Relaxed);
+                    if sent.is_none() {
+                        self.slot.queued_results.fetch_sub(1, Ordering::Relaxed);
+                    }
                     let is_committed = matches!(answer, Ok(Answer::Applied { outcome: Ok(_), .. }));
                     results.ended.extend(sent.map(|it| (it, is_committed)));
                     self.on_decided(&replica, answer, waiters, &mut results);
