@@ -12,15 +12,15 @@
 //!
 //! | test | nodes | terms | timeouts | crashes | other events | states |
 //! |---|---|---|---|---|---|---|
-//! | `one_term_with_a_crash` | 3 | 1 | any | 1 | | 137 040 |
-//! | the same, optimised | 3 | 1 | any | 1 | a proposal | 3 388 800 |
-//! | `two_terms` | 3 | 2 | 2 | 0 | suspicions | 43 475 |
-//! | the same, optimised | 3 | 2 | 3 | 0 | | 516 580 |
-//! | `two_terms_with_a_crash` | 3 | 2 | 2 | 1 | | 426 513 |
-//! | `two_nodes_in_two_terms_with_a_crash` | 2 | 2 | any | 1 | suspicions | 105 193 |
-//! | `a_change_of_the_voters` | 3 | 1 | 1 | 0 | a voter is replaced | 4 079 |
-//! | the same, optimised | 3 | 2 | 2 | 1 | a voter is replaced | 942 517 |
-//! | `an_entry_of_an_old_term`, optimised only | 3 | 5, from 3 | 2 | 0 | suspicions | 630 612 |
+//! | `one_term_with_a_crash` | 3 | 1 | any | 1 | | 130 071 |
+//! | the same, optimised | 3 | 1 | any | 1 | a proposal | 2 767 816 |
+//! | `two_terms` | 3 | 2 | 2 | 0 | suspicions | 25 016 |
+//! | the same, optimised | 3 | 2 | 3 | 0 | | 313 683 |
+//! | `two_terms_with_a_crash` | 3 | 2 | 2 | 1 | | 251 284 |
+//! | `two_nodes_in_two_terms_with_a_crash` | 2 | 2 | any | 1 | suspicions | 102 915 |
+//! | `a_change_of_the_voters` | 3 | 1 | 1 | 1 | a voter is replaced | 12 949 |
+//! | the same, optimised | 3 | 2 | 2 | 1 | a voter is replaced, suspicions | 1 437 856 |
+//! | `an_entry_of_an_old_term`, optimised only | 3 | 5, from 3 | 2 | 1 | suspicions | 13 630 291 |
 //!
 //! A crash loses what is not durable. The process restarts at once: a slow restart equals a
 //! schedule in which the node takes no step. With the feature `mutants` the explorer must detect
@@ -94,7 +94,7 @@ fn two_nodes_in_two_terms_with_a_crash() {
     explore(bounds, 50_000);
 }
 
-/// The voters change from nodes 1 and 2 to nodes 2 and 3. Optimised builds add one crash and a
+/// The voters change from nodes 1 and 2 to nodes 2 and 3, with one crash. Optimised builds add a
 /// second election, which may come at any point of the change.
 #[test]
 fn a_change_of_the_voters() {
@@ -102,9 +102,10 @@ fn a_change_of_the_voters() {
     let mut bounds = Bounds::terms(3, terms.into());
     bounds.voters = 2;
     bounds.changes = 1;
-    bounds.crashes = u8::from(IS_OPTIMISED);
+    bounds.crashes = 1;
     bounds.timeouts = Some(terms);
     bounds.reconnects = 1;
+    bounds.suspicions = IS_OPTIMISED;
     explore(bounds, if IS_OPTIMISED { 500_000 } else { 3_000 });
 }
 
@@ -143,7 +144,9 @@ mod optimised {
 
     #[test]
     fn an_entry_of_an_old_term() {
-        explore(figure_3_7(), 400_000);
+        let mut bounds = figure_3_7();
+        bounds.crashes = 1;
+        explore(bounds, 400_000);
     }
 }
 
