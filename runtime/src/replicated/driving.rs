@@ -57,7 +57,7 @@ struct MachineState {
     slot: Arc<Slot>,
     /// For its task, from this round.
     work: Vec<Work>,
-    /// Undecided entries from the queue.
+    /// Undecided entries that this node paces.
     entries_in_flight: usize,
     /// Those of them that have no request id.
     batches_in_flight: usize,

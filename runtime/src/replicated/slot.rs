@@ -91,7 +91,7 @@ pub(crate) enum Work {
     Decided {
         answer: Result<Answer, Refusal>,
         waiters: Vec<CommandWaiter>,
-        /// Unless the commands bypassed the queue.
+        /// `None` for the request of a client, and for a retry.
         sent: Option<Sent>,
     },
     /// Everything that these reads must see stands before this.
@@ -185,7 +185,7 @@ impl Slot {
         }
     }
 
-    /// Whether it takes commands that bypass the queue. This node does not pace those, and short
+    /// Whether it takes a retry or a client's request. This node does not pace those, and short
     /// ones could mean hours of work before they reach [`UNAPPLIED_MAX`].
     pub(super) fn accepts_proposal(&self, proposals_max: usize) -> Result<(), Error> {
         self.accepts_commands()?;
