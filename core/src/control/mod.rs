@@ -374,6 +374,7 @@ impl Control {
     pub fn is_retry(&self, client: ClientId, request: RequestId, epoch: Epoch) -> bool {
         self.state.last_request(client) == Some(request)
             || self.pending.contains((client, request, epoch))
+            || self.forwarded.contains_key(&(client, request, epoch))
     }
 
     /// Counters so far.
@@ -497,7 +498,7 @@ impl Control {
         let mut room = REPEATED_BYTES_MAX;
         // Oldest first: a later proposal may undo one that the host has given up on.
         let mut keys = pending.keys(|_| true);
-        keys.sort_by_key(|(_, request, _)| *request);
+        keys.sort_by_cached_key(|key| (pending.get_mut(*key).map(|it| it.give_up_at), key.1));
         for key in keys {
             if let Some(proposal) = pending.get_mut(key) {
                 let bytes = codec::encoded_len(&*proposal.envelope).max(FORWARD_BYTES_MIN);
@@ -520,13 +521,14 @@ impl Control {
     /// leading and the next leader is asked.
     fn forward(&mut self, key: Key, proposal: &mut Proposal, out: &mut Vec<Output>) {
         let Some(to) = self.leader else { return };
-        self.stats.commands_forwarded += 1;
         proposal.tries += 1;
         let (envelope, proposer) = (proposal.envelope.clone(), self.me);
         if to != self.me {
+            self.stats.commands_forwarded += 1;
             let message = Message::Forward(Forward { envelope });
             out.push(Output::Send { to, message });
         } else if !proposal.is_appended && !self.forwarded.contains_key(&key) {
+            self.stats.commands_forwarded += 1;
             proposal.is_appended = true;
             out.push(Output::Append { envelope, proposer });
         }
@@ -953,6 +955,29 @@ mod tests {
             forward.envelope.command.clone()
         });
         assert_eq!(forwarded.collect::<Vec<_>>(), commands);
+    }
+
+    #[test]
+    fn waiting_proposals_are_forwarded_in_order_whatever_numbers_the_host_chose() {
+        let mut control = control();
+        step(&mut control, 0, propose(1, 5000));
+        step(&mut control, 1, propose(2, 1));
+        assert_eq!(
+            step(&mut control, 5, Input::Leader(Some(OTHER))),
+            [forward_to(OTHER, 5000), forward_to(OTHER, 1)]
+        );
+    }
+
+    #[test]
+    fn entry_that_waits_for_its_commit_is_counted_once_and_outlasts_its_timeout() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        step(&mut control, 0, propose(1, 1));
+        for at in [100, 200, 1000] {
+            step(&mut control, at, Input::Tick);
+        }
+        let is_retry = control.is_retry(ClientId(9), RequestId(1), Epoch(0));
+        assert_eq!((control.stats().commands_forwarded, is_retry), (1, true));
     }
 
     #[test]
