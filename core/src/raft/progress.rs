@@ -80,8 +80,6 @@ impl Progress {
         Progress {
             next,
             last_contact,
-            // The vote may have overtaken long messages of an earlier term.
-            long_round: last_contact.map(|_| 0),
             ..Progress::default()
         }
     }

@@ -454,8 +454,13 @@ impl Raft {
         let next = self.log.last_index().next();
         let others = self.voters.iter().chain(self.reachable.keys());
         let names = others.filter(|node| *node != self.me);
-        let last_contact = |node: NodeId| votes.is_granted_by(node).then_some(now);
-        let followers = names.map(|node| (node, Progress::new(next, last_contact(node))));
+        let followers = names.map(|node| {
+            let has_voted = votes.is_granted_by(node);
+            let mut progress = Progress::new(next, has_voted.then_some(now));
+            // Long messages of an earlier term may still wait in the connection.
+            progress.long_round = (has_voted || self.reachable.get(&node).is_some()).then_some(0);
+            (node, progress)
+        });
         let mut state = LeaderState {
             followers: followers.collect(),
             transfer_after: now,

@@ -276,6 +276,20 @@ fn new_leader_overtakes_its_old_backlog_until_a_voter_answers() {
 }
 
 #[test]
+fn new_leader_also_overtakes_its_old_backlog_to_a_node_whose_vote_it_did_not_need() {
+    let mut raft = machine(1, Recovered::default());
+    do_step(&mut raft, 0, Input::PeerUp { node: n(2) });
+    do_step(&mut raft, 1000, Input::Tick);
+    receive(&mut raft, 1000, 3, pre_vote_reply(1, true));
+    for voter in [1, 3] {
+        receive(&mut raft, 1000, voter, vote_reply(1, true));
+    }
+    let round = heartbeat_until(&mut raft, 1100).unwrap();
+    receive(&mut raft, 1100, 2, append_reply(1, round, matched(1)));
+    assert_eq!(heartbeat_until(&mut raft, 1200), None);
+}
+
+#[test]
 fn answers_to_heartbeats_do_not_hide_a_stalled_disk() {
     let mut raft = with_long_entry();
     receive(
