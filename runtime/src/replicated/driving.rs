@@ -32,7 +32,7 @@ pub(crate) enum Call {
         data: Vec<u8>,
         caller: Caller,
     },
-    /// Propose this at once: such a retry, or the commands that a client has gathered and paced.
+    /// Propose this at once: a client has gathered and paced these commands.
     Propose {
         slot: Arc<Slot>,
         request: (ClientId, RequestId),
@@ -160,38 +160,34 @@ impl Machines {
                 let mut alone = Vec::new();
                 push_part(&mut alone, |all| all.extend_from_slice(&data));
                 let command = command(&slot, guard, MachineOperation::Apply(alone.into()));
-                let waiter = caller.waiter;
-                self.call(
-                    Call::Propose {
-                        slot,
-                        request,
-                        command,
-                        waiter,
-                    },
-                    is_leader,
-                    is_retry,
-                )
+                self.propose_alone(slot, request, command, caller.waiter)
             }
             Call::Propose {
                 slot,
                 request,
                 command,
                 waiter,
-            } => match slot.accepts_proposal(self.proposals_max) {
-                Ok(()) => Some((
-                    propose(Some(request), command),
-                    MachineWaiter::Alone(slot, waiter),
-                )),
-                Err(error) => {
-                    let _caller_gone = waiter.send(Err(error));
-                    None
-                }
-            },
+            } => self.propose_alone(slot, request, command, waiter),
             Call::Check(slot, Checksum { from, sum }) => {
                 let command = command(&slot, None, MachineOperation::Check { from, sum });
                 is_leader.then(|| (propose(None, command), MachineWaiter::Nobody))
             }
         }
+    }
+
+    fn propose_alone(
+        &self,
+        slot: Arc<Slot>,
+        request: (ClientId, RequestId),
+        command: MachineCommand,
+        waiter: CommandWaiter,
+    ) -> Option<(Command, MachineWaiter)> {
+        if let Err(error) = slot.accepts_proposal(self.proposals_max) {
+            let _caller_gone = waiter.send(Err(error));
+            return None;
+        }
+        let command = propose(Some(request), command);
+        Some((command, MachineWaiter::Alone(slot, waiter)))
     }
 
     /// Whether callers may have to be served now.
@@ -201,9 +197,8 @@ impl Machines {
 
     /// The next command for callers that wait.
     pub(crate) fn next(&mut self, now: Time) -> Option<(Command, MachineWaiter)> {
-        // The node would refuse more than `proposals_max`, and its other callers need some room.
-        let entries_max = self.proposals_max - self.proposals_max / 4;
         while let Some(slot) = self.served.last().cloned() {
+            let entries_max = self.entries_max(&slot);
             let driven = self.of(&slot);
             if let Some((commands, sent)) =
                 slot.next_commands(now, |it| driven.has_room(it, entries_max))
@@ -242,6 +237,16 @@ impl Machines {
             }
         }
         None
+    }
+
+    /// The node refuses more than `proposals_max`, and its other callers need some room. So a state
+    /// takes three quarters of what the other states leave, and busy ones approach equal shares. It
+    /// always gets one entry, because only its own answers let it go on.
+    fn entries_max(&self, slot: &Arc<Slot>) -> usize {
+        let others = self.all.values().filter(|it| !Arc::ptr_eq(&it.slot, slot));
+        let taken = others.map(|it| it.entries_in_flight).sum();
+        let left = self.proposals_max.saturating_sub(taken).max(1);
+        left - left / 4
     }
 
     /// The node has answered. Its task passes the answer on, behind the work of the log so far.
@@ -356,6 +361,7 @@ fn propose(request: Option<(ClientId, RequestId)>, command: MachineCommand) -> C
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
     use std::sync::RwLock;
     use std::time::Duration;
 
@@ -437,6 +443,31 @@ mod tests {
         assert_eq!(add(2, Some(3)), [1, 1]);
         // At most 9 of the node's 12 proposals.
         assert_eq!([4, 5].map(|client| add(2, Some(client)).len()), [1, 0]);
+    }
+
+    #[test]
+    fn states_share_the_proposals_of_their_node_and_leave_room_for_other_callers() {
+        let (slots, mut machines) = (Slots::default(), Machines::new(70));
+        let (mut in_flight, mut replies) = (VecDeque::new(), Vec::new());
+        for name in ["first", "second"] {
+            let slot = slots.get(&MachineName::new(name).unwrap());
+            for client in 0..500 {
+                let (request, guard) = (Some((ClientId(client), RequestId(1))), None);
+                let (waiter, reply) = oneshot::channel();
+                replies.push(reply);
+                let caller = Caller::new(waiter, Time::ZERO, Duration::MAX);
+                (slot.add_command(&Conditions { request, guard }, b"x", caller, 0)).unwrap();
+            }
+            machines.served.push(slot);
+        }
+        for _ in 0..600 {
+            in_flight.extend(std::iter::from_fn(|| machines.next(Time::ZERO)));
+            assert!(in_flight.len() < 70);
+            machines.answered(in_flight.pop_front().unwrap().1, Err(Refusal::Unknown));
+        }
+        for state in machines.all.values() {
+            assert!(state.entries_in_flight > 25, "{}", state.entries_in_flight);
+        }
     }
 
     #[test]
