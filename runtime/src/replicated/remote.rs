@@ -501,9 +501,13 @@ impl<S: Runtime> Requests<S> {
                 return Err(error);
             }
             let is_not_served = matches!(error, Error::NotServed { .. });
+            let is_busy = matches!(
+                error,
+                Error::Refused(Refusal::Busy) | Error::PeerBusy { .. }
+            );
             let is_old = runtime.now() >= start + RETRY_MIN;
             // A last attempt that the deadline cuts short would replace this error by a timeout.
-            let needed = match is_not_served {
+            let needed = match is_not_served || is_busy && !is_sent {
                 true => ATTEMPT_TIMEOUT,
                 false if is_old => PAUSE_MAX,
                 false => PAUSE,
@@ -525,10 +529,6 @@ impl<S: Runtime> Requests<S> {
                 pause = pause.saturating_mul(2).min(PAUSE_MAX);
             }
             // A node whose state hangs stays busy, while the others go on.
-            let is_busy = matches!(
-                error,
-                Error::Refused(Refusal::Busy) | Error::PeerBusy { .. }
-            );
             let now = runtime.now();
             if !is_busy || now >= *busy_since.get_or_insert(now) + ATTEMPT_TIMEOUT {
                 busy_since = None;

@@ -2018,6 +2018,31 @@ async fn state_that_hangs_at_the_leader_is_reported_and_its_client_uses_another_
     assert!(!is_reported(&all[1]).await);
 }
 
+#[tokio::test]
+async fn distant_client_of_a_busy_node_learns_that_its_command_had_no_effect() {
+    type Distant = BrokenLink<TokioRuntime, 0>;
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let builder = cluster.node::<TokioRuntime>(1, 3).configure(|config| {
+        config.control.proposals_max = 1;
+        config.control.proposal_timeout = Duration::from_secs(600);
+    });
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let (apply, sync) = (async_channel::bounded(1).1, async_channel::bounded(1).1);
+    let _state = node.replicated_on_disk("c", Hanging { apply, sync }).await;
+    // Without a quorum, this takes the only place for good.
+    assert_eq!(poll_once(node.propose(Command::Barrier)).await, None);
+    let address = node.local_addr().expect("it listens");
+    let _slow = Distant::slow(address, Duration::from_millis(100));
+    let names = [format!("client-billing.{CLUSTER}.quorate")];
+    let identity = cluster.authority.certificates_for(&names).identity();
+    let client = Client::<Distant>::connect(&identity, [address]).await;
+    let state = client.expect("connected").replicated::<Hanging>("c");
+    let refused = state.expect("a name").apply(()).await;
+    assert_eq!(refused, Err(Refusal::Busy.into()));
+}
+
 /// A single node whose state hangs in `apply` until the sender is dropped.
 async fn node_whose_state_hangs(
     cluster: &TestCluster,
