@@ -50,6 +50,12 @@ const REOPEN_INTERVAL: Duration = Duration::from_millis(100);
 /// A segment is allocated ahead in steps of this many bytes, so that a sync seldom has to make the
 /// growth of a file durable beside its bytes.
 const AHEAD_BYTES: u64 = 1 << 20;
+/// Allocating writes each byte twice. From this average length of a batch on, that costs more than
+/// it saves.
+const LONG_BATCH_BYTES: usize = 128 << 10;
+/// Linux caches a long write in large folios, and then charges a whole folio for each short record.
+/// So a segment is allocated in writes of this length.
+static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 
 /// The future that a [`Disk`] operation returns.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
@@ -441,6 +447,8 @@ struct Files {
     names: BTreeSet<String>,
     /// The last segment, how much of it is written, and how much allocated.
     last: Option<(File, u64, u64)>,
+    /// A moving average of the lengths of batches.
+    batch_bytes: usize,
     /// For the next segment.
     next: Option<File>,
 }
@@ -471,6 +479,7 @@ impl Files {
             lock,
             names: BTreeSet::new(),
             last: None,
+            batch_bytes: 0,
             next: None,
         };
         for entry in std::fs::read_dir(&files.directory)? {
@@ -561,18 +570,17 @@ impl Files {
         let Some((file, written, allocated)) = &mut self.last else {
             return Err(io::Error::other("there is no segment to write to"));
         };
-        let end = *written + bytes.len() as u64;
-        if end > *allocated {
+        file.write_all(bytes)?;
+        *written += bytes.len() as u64;
+        self.batch_bytes = self.batch_bytes - self.batch_bytes / 8 + bytes.len() / 8;
+        if *written > *allocated && self.batch_bytes < LONG_BATCH_BYTES {
             // Zeros behind the records are no damage; see `docs/wal.md`.
-            *allocated = end.next_multiple_of(AHEAD_BYTES);
-            let ahead = usize::try_from(*allocated - end).map_err(io::Error::other)?;
-            file.write_all(bytes)?;
-            file.write_all(&vec![0; ahead])?;
-            file.seek(SeekFrom::Start(end))?;
-        } else {
-            file.write_all(bytes)?;
+            *allocated = written.next_multiple_of(AHEAD_BYTES);
+            let ahead = usize::try_from(*allocated - *written).map_err(io::Error::other)?;
+            file.write_all(&ZEROS[..ahead % ZEROS.len()])?;
+            (0..ahead / ZEROS.len()).try_for_each(|_| file.write_all(&ZEROS))?;
+            file.seek(SeekFrom::Start(*written))?;
         }
-        *written = end;
         file.sync_data()?;
         self.check_directory()
     }
@@ -668,6 +676,24 @@ mod tests {
         assert!(open().is_err());
         drop(files);
         assert!(open().is_ok());
+    }
+
+    #[test]
+    fn segment_is_allocated_ahead_only_while_batches_are_short_on_average() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut files = Files::open(directory.path().to_owned()).expect("it is free");
+        files.open_next().expect("room");
+        files.begin(Segment::name(Lsn(1)), b"").expect("room");
+        let mut written = Vec::new();
+        for (lens, is_ahead) in [([500_000, 100], false), ([100, 3000], true)] {
+            for (byte, len) in (1..).zip(lens.repeat(6)) {
+                files.append(&vec![byte; len]).expect("room");
+                written.resize(written.len() + len, byte);
+            }
+            let segment = files.read().expect("it is readable").remove(0).bytes;
+            let ahead = segment.strip_prefix(&*written).expect("all batches");
+            assert_eq!(ahead.iter().max(), is_ahead.then_some(&0));
+        }
     }
 
     #[test]
