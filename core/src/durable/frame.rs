@@ -21,7 +21,7 @@ use crate::wire::codec;
 /// The longest body of one frame, in bytes.
 pub const FRAME_BYTES_MAX: usize = codec::BYTES_MAX;
 
-const HEADER_LEN: usize = 16;
+pub(super) const HEADER_LEN: usize = 16;
 /// The mask that inverts the checksum of a marked frame.
 const MARK: u32 = u32::MAX;
 /// The smallest unit that a disk writes.

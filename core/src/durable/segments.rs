@@ -324,8 +324,7 @@ impl Writer {
                 wal::encode(lsn, record, bytes);
             }
             Some(Write::Forget { .. }) | None => {
-                // Room for most records, so that it does not grow with each of their fields.
-                let mut bytes = Vec::with_capacity(256);
+                let mut bytes = Vec::new();
                 wal::encode(lsn, record, &mut bytes);
                 self.writes.push(Write::Append(bytes));
             }

@@ -64,6 +64,8 @@ pub struct Corrupt {
 /// When the record is longer than a frame may be: it could not be read again, so it must never be
 /// reported durable.
 pub fn encode(lsn: Lsn, record: &Record, bytes: &mut Vec<u8>) {
+    // Otherwise the field after a long command would move it to a larger allocation.
+    bytes.reserve(frame::HEADER_LEN + codec::encoded_len(record));
     if let Err(TooLong { len }) = frame::append(lsn.0, record, sum::crc32c, bytes) {
         panic!("a record of {len} bytes cannot be read again");
     }

@@ -204,6 +204,10 @@ impl DatagramQueue {
         if !self.is_empty() && self.len() + size > bytes_max {
             return Err(SubmitError::Full);
         }
+        // Moving the rest to the front then costs no more than sending has.
+        if self.sent >= self.frames.len() / 2 {
+            self.frames.drain(..mem::take(&mut self.sent));
+        }
         self.frames.reserve(size);
         loop {
             let (part, rest) = body.split_at(body.len().min(BODY_BYTES_MAX));
@@ -219,7 +223,7 @@ impl DatagramQueue {
     }
 
     fn is_empty(&self) -> bool {
-        self.frames.is_empty()
+        self.len() == 0
     }
 
     fn len(&self) -> usize {
@@ -232,16 +236,12 @@ impl DatagramQueue {
         let len = frame::set_version(waiting, version, SEGMENT_BYTES - record.len());
         record.extend_from_slice(&waiting[..len]);
         self.sent += len;
-        // Moving the rest to the front then costs no more than sending has.
-        if self.sent >= self.frames.len() / 2 {
-            self.frames.drain(..mem::take(&mut self.sent));
-        }
         self.shared_bytes = match self.is_empty() {
             true => 0,
             false => SEGMENT_BYTES.min(self.shared_bytes + len.div_ceil(Self::BYTES_PER_SHARED)),
         };
         if self.is_empty() && self.held_bytes() > Self::IDLE_BYTES_MAX {
-            self.frames = Vec::new();
+            (self.frames, self.sent) = (Vec::new(), 0);
         }
     }
 
