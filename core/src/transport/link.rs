@@ -118,8 +118,8 @@ pub struct Link {
     pause: Duration,
     /// The pause after the record that is being written, if it contains a keep-alive.
     next_pause: Option<Duration>,
-    hello_timer: Timer,
     keepalive_timer: Timer,
+    /// Waits for the peer's hello, and after that for any of its bytes.
     idle_timer: Timer,
     stats: Stats,
 }
@@ -155,8 +155,8 @@ impl Link {
         now: Time,
     ) -> Link {
         let config = config.into();
-        let mut hello_timer = Timer::stopped();
-        hello_timer.set(now + config.hello_timeout);
+        let mut idle_timer = Timer::stopped();
+        idle_timer.set(now + config.hello_timeout);
         Link {
             ours,
             theirs: None,
@@ -180,9 +180,8 @@ impl Link {
             is_keepalive_due: false,
             pause: config.keepalive_interval,
             next_pause: None,
-            hello_timer,
             keepalive_timer: Timer::stopped(),
-            idle_timer: Timer::stopped(),
+            idle_timer,
             stats: Stats::default(),
             config,
         }
@@ -202,7 +201,7 @@ impl Link {
             return;
         }
         self.stats.bytes_received += bytes.len() as u64;
-        if self.idle_timer.is_set() {
+        if self.version().is_some() {
             self.idle_timer.set(now + self.config.idle_timeout);
         }
         // Frames borrow from the deframer, so it is not part of `self` while they are handled.
@@ -294,7 +293,6 @@ impl Link {
             return Err(CloseReason::Fault(LinkFault::Malformed));
         }
         self.phase = Phase::Established { version };
-        self.hello_timer.stop();
         self.idle_timer.set(now + self.config.idle_timeout);
         self.arm_keepalive(now);
         self.theirs = Some((theirs.clone(), limits));
@@ -761,11 +759,11 @@ impl Link {
 
     /// Handles the timers: hello timeout, idle timeout, keep-alive.
     pub fn tick(&mut self, now: Time, sink: &mut impl FnMut(Output<'_>)) {
-        if self.hello_timer.fire(now) {
-            self.become_closed(CloseReason::HelloTimeout, sink);
-        }
         if self.idle_timer.fire(now) {
-            self.become_closed(CloseReason::Idle, sink);
+            match self.version() {
+                Some(_) => self.become_closed(CloseReason::Idle, sink),
+                None => self.become_closed(CloseReason::HelloTimeout, sink),
+            }
         }
         if self.keepalive_timer.fire(now) {
             self.is_keepalive_due = true;
@@ -775,9 +773,8 @@ impl Link {
     /// When to call [`Link::tick`] next.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
-        let timers = [&self.hello_timer, &self.keepalive_timer, &self.idle_timer];
-        let deadlines = timers.into_iter().map(|timer| timer.deadline(Wake::Link));
-        deadlines.fold(None, Deadline::earliest)
+        let keepalive = self.keepalive_timer.deadline(Wake::Link);
+        Deadline::earliest(keepalive, self.idle_timer.deadline(Wake::Link))
     }
 
     /// Queues a goodbye after everything that was submitted, including the session's frames if this
@@ -803,7 +800,6 @@ impl Link {
         self.deframer = Deframer::default();
         self.partials = PerClass::default();
         self.datagrams = Datagrams::default();
-        self.hello_timer.stop();
         self.keepalive_timer.stop();
         self.idle_timer.stop();
         sink(Output::Closed(reason));
