@@ -27,7 +27,7 @@ use quorate_core::placement;
 use quorate_core::raft::Role;
 use quorate_core::recording::End;
 use quorate_core::time::Time;
-use quorate_core::transport::{LogOrigin, Priority};
+use quorate_core::transport::LogOrigin;
 use quorate_core::wire::Message;
 
 use crate::certificate_monitor;
@@ -399,14 +399,7 @@ impl<S: Runtime> Driver<S> {
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
             match action {
-                Action::Send {
-                    link,
-                    to: _,
-                    priority,
-                    message,
-                } => {
-                    self.send(link, priority, &message);
-                }
+                Action::Send { link, message, .. } => self.send(link, &message),
                 Action::Dial { address, expected } => self.dial(address, expected),
                 Action::DialThrough {
                     relay,
@@ -504,7 +497,7 @@ impl<S: Runtime> Driver<S> {
         }
     }
 
-    fn send(&mut self, link: LinkId, priority: Priority, message: &Message) {
+    fn send(&mut self, link: LinkId, message: &Message) {
         let Some(connection) = self.connections.get(&link) else {
             return;
         };
@@ -517,7 +510,7 @@ impl<S: Runtime> Driver<S> {
         }
         self.body.clear();
         let code = message.encode(&mut self.body);
-        match connection.submit_quietly(priority, code, &self.body) {
+        match connection.submit_quietly(message.priority(), code, &self.body) {
             Ok(()) => {
                 self.touched.insert(link);
             }

@@ -70,7 +70,6 @@ use crate::notice::Notice;
 use crate::placement::{self, Placer};
 use crate::raft::{self, Raft};
 use crate::time::{Deadline, Time, Wake};
-use crate::transport::Priority;
 use crate::wire::Message;
 
 /// The events that drive a node.
@@ -131,9 +130,7 @@ pub enum Action {
         link: LinkId,
         /// The other end, for the trace.
         to: NodeId,
-        /// The class in which the connection queues it.
-        priority: Priority,
-        /// The driver encodes it with [`Message::encode`].
+        /// The driver encodes it with [`Message::encode`], and queues it by [`Message::priority`].
         message: Message,
     },
     /// Connect; ends in `LinkUp` or `DialFailed`.
@@ -194,12 +191,7 @@ pub enum Action {
 impl Action {
     /// Sends over this very connection.
     fn send(link: LinkId, to: NodeId, message: Message) -> Action {
-        Action::Send {
-            link,
-            to,
-            priority: message.priority(),
-            message,
-        }
+        Action::Send { link, to, message }
     }
 }
 

@@ -64,13 +64,8 @@ impl fmt::Display for Fingerprint {
 
 fn encode(action: &Action, bytes: &mut Vec<u8>) {
     match action {
-        Action::Send {
-            link,
-            to,
-            priority,
-            message,
-        } => {
-            bytes.extend_from_slice(&[SEND, *priority as u8, 0]);
+        Action::Send { link, to, message } => {
+            bytes.extend_from_slice(&[SEND, message.priority() as u8, 0]);
             let code = bytes.len() - 1;
             bytes.extend_from_slice(&link.0.to_le_bytes());
             bytes.extend_from_slice(&to.0.to_le_bytes());

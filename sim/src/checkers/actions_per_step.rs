@@ -65,7 +65,6 @@ mod tests {
         let command = Action::Send {
             link: LinkId(1),
             to: NodeId(1),
-            priority: message.priority(),
             message,
         };
         let commands = vec![command; COMMANDS_MAX + 1];

@@ -108,13 +108,7 @@ impl HostFault {
             (Self::AnswersForNode(answer), Event::Received { link, message }) => {
                 let sender = view.links().find(|(_, it)| it == link);
                 if let (Some((to, link)), Some(message)) = (sender, answer(&view, message)) {
-                    let priority = message.priority();
-                    actions.push(Action::Send {
-                        link,
-                        to,
-                        priority,
-                        message,
-                    });
+                    actions.push(Action::Send { link, to, message });
                 }
             }
             _ => {}

@@ -524,13 +524,15 @@ impl Simulation {
     fn perform(&mut self, index: usize, action: &Action) -> bool {
         match *action {
             Action::Send {
-                link,
-                priority,
-                ref message,
-                ..
+                link, ref message, ..
             } => {
                 let altered = self.altered(index);
-                self.transmit(index, link, priority, altered.as_ref().unwrap_or(message));
+                self.transmit(
+                    index,
+                    link,
+                    message.priority(),
+                    altered.as_ref().unwrap_or(message),
+                );
                 return vote_sent(action).is_some()
                     && self.count_down(index, |moment| matches!(moment, CrashPoint::VoteSent(_)));
             }

@@ -365,7 +365,6 @@ mod tests {
     use quorate_core::recording::Start;
     use quorate_core::seed::Seed;
     use quorate_core::time::Time;
-    use quorate_core::transport::Priority;
 
     use crate::record::{NetworkLink, Step};
 
@@ -414,7 +413,6 @@ mod tests {
             .map(|(link, message)| Action::Send {
                 link: LinkId(*link),
                 to: NodeId(3 - node),
-                priority: Priority::Normal,
                 message: message.clone(),
             })
             .collect();
