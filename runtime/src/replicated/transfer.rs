@@ -12,8 +12,8 @@
 //!   while it fetches.
 //! * I2. A state is taken as a whole or not at all, and from a voter, which Raft trusts anyway.
 //!   Only if all voters lack it does a node ask those that voted since the last compaction.
-//! * I3. Another node has one request at a time here, and pulls each part. So what it can take up
-//!   is bounded.
+//! * I3. Another node has one transfer, and one sync of each state, at a time here. It pulls each
+//!   part. So what it can take up is bounded.
 
 pub(crate) mod messages;
 
@@ -30,7 +30,7 @@ use std::time::Duration;
 use async_channel::Receiver;
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
-use quorate_core::id::{LogIndex, MachineName, NodeId, Peer as Process};
+use quorate_core::id::{LogIndex, NodeId, Peer as Process};
 use quorate_core::membership::{Member, State};
 use quorate_core::node::Refusal;
 use quorate_core::quorum::Verdict;
@@ -40,7 +40,7 @@ use quorate_core::transport::Priority;
 use quorate_core::voters::Voters;
 use quorate_core::wire::codec;
 
-use self::messages::{Answer, Message, PARTS_IN_FLIGHT, Request, Size, body_of};
+use self::messages::{Answer, Message, PARTS_IN_FLIGHT, Request, Service, Size, body_of};
 use super::slot::{Fetched, Opened, Slot};
 use crate::error::Error;
 use crate::free_space::leaves_free_space;
@@ -104,21 +104,23 @@ pub(crate) fn receive<S: Runtime>(
             return true;
         }
     };
-    let Some(next) = transfers.begin(from, wanted.is_some()) else {
+    let service = wanted.map_or(Service::Hold(machine.clone()), |_| Service::Give);
+    let slot = context.machines.find(&machine);
+    let Some((slot, next)) = slot.zip(transfers.begin(from, service)) else {
         refuse(&peer, ticket);
         return true;
     };
     let context = context.clone();
     context.clone().tasks.spawn(async move {
         let served = async {
-            let Some(slot) = ready(&context, &machine).await else {
-                let answer = match context.machines.find(&machine) {
-                    Some(it) if it.cannot_store.load(Ordering::Relaxed) => Answer::CannotStore,
-                    Some(it) if it.is_missing.load(Ordering::Relaxed) => Answer::Fetching,
-                    Some(_) | None => Answer::No,
+            if !is_ready(&context, &slot).await {
+                let answer = match &slot {
+                    it if it.cannot_store.load(Ordering::Relaxed) => Answer::CannotStore,
+                    it if it.is_missing.load(Ordering::Relaxed) => Answer::Fetching,
+                    _ => Answer::No,
                 };
                 return answer_at_once(&peer, ticket, answer);
-            };
+            }
             let answer = match wanted {
                 None if hold(&context, &slot).await => Answer::Held,
                 None => Answer::No,
@@ -134,31 +136,26 @@ pub(crate) fn receive<S: Runtime>(
     true
 }
 
-/// The state of that name, as soon as it holds everything that was acknowledged before.
-async fn ready<S: Runtime>(
-    context: &Arc<NodeContext<S>>,
-    machine: &MachineName,
-) -> Option<Arc<Slot>> {
-    let slot = context.machines.find(machine)?;
+/// Waits until a state holds everything that was acknowledged before; false if it cannot.
+async fn is_ready<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Arc<Slot>) -> bool {
     // A node that has just started may find out only now that it has to fetch the state.
     let missing = async {
         while !slot.is_missing.load(Ordering::Relaxed) {
             context.runtime.sleep(LOOK_AGAIN).await;
         }
-        None
+        false
     };
-    let confirmed = missing.or(async { slot.confirm_read(context, None).await.ok() });
-    context.runtime.within(APPLY_TIMEOUT, confirmed).await??;
-    Some(slot)
+    let confirmed = missing.or(async { slot.confirm_read(context, None).await.is_ok() });
+    context.runtime.within(APPLY_TIMEOUT, confirmed).await == Some(true)
 }
 
 /// Syncs a state as of the entry that this node has applied. With only the index of its last
 /// command, it would seem older than the other node's snapshot after a crash.
-async fn hold<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> bool {
+async fn hold<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Arc<Slot>) -> bool {
     let view = context.published.view();
     let index = view.map_or(LogIndex(0), |it| it.status.applied);
     // The view is published before the state gets the commands up to that entry.
-    ready(context, &slot.name).await.is_some() && slot.sync(index).await
+    is_ready(context, slot).await && slot.sync(index).await
 }
 
 /// Sends a state, at the pace of the node that fetches it.

@@ -74,8 +74,9 @@ pub(super) struct Size {
 pub(crate) struct Transfers {
     /// Who waits for the answer of which node.
     asked: Mutex<BTreeMap<u64, (NodeId, oneshot::Sender<Answer>)>>,
-    /// What this node does for which other one.
-    served: Mutex<BTreeMap<NodeId, Served>>,
+    /// What this node does for which other one. The channel takes the tickets of requests for
+    /// parts, and closes when the work ends.
+    served: Mutex<BTreeMap<(NodeId, Service), Sender<u64>>>,
     /// The nodes that this one fetches a state from.
     sources: Mutex<BTreeSet<NodeId>>,
 }
@@ -89,10 +90,12 @@ impl Drop for Fetch<'_> {
     }
 }
 
-struct Served {
-    is_given: bool,
-    /// Takes the tickets of questions for parts. Closed when nobody serves them.
-    next: Sender<u64>,
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Service {
+    /// Send any state.
+    Give,
+    /// Sync this state. All large states of a node ask at once, for the same snapshot.
+    Hold(MachineName),
 }
 
 impl Transfers {
@@ -114,15 +117,17 @@ impl Transfers {
     }
 
     /// Begins to serve a node, until the receiver is dropped; `None` if that is too much (I3).
-    pub(super) fn begin(&self, from: NodeId, is_given: bool) -> Option<Receiver<u64>> {
+    pub(super) fn begin(&self, from: NodeId, service: Service) -> Option<Receiver<u64>> {
         let mut served = lock(&self.served);
-        served.retain(|_, it| !it.next.is_closed());
-        let given = served.values().filter(|it| it.is_given).count();
-        if served.contains_key(&from) || (is_given && given >= GIVEN_MAX) {
+        served.retain(|_, next| !next.is_closed());
+        let given = served.keys().filter(|it| it.1 == Service::Give).count();
+        let is_full = service == Service::Give && given >= GIVEN_MAX;
+        let key = (from, service);
+        if is_full || served.contains_key(&key) {
             return None;
         }
         let (next, questions) = async_channel::bounded(PARTS_IN_FLIGHT);
-        served.insert(from, Served { is_given, next });
+        served.insert(key, next);
         Some(questions)
     }
 
@@ -136,8 +141,8 @@ impl Transfers {
     /// Whether somebody serves this request for a part.
     pub(super) fn on_next(&self, from: NodeId, ticket: u64) -> bool {
         let served = lock(&self.served);
-        let served = served.get(&from);
-        served.is_some_and(|it| it.next.try_send(ticket).is_ok())
+        let next = served.get(&(from, Service::Give));
+        next.is_some_and(|it| it.try_send(ticket).is_ok())
     }
 }
 
@@ -152,16 +157,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_has_one_request_at_a_time_and_few_get_a_state() {
+    fn node_has_one_transfer_and_one_sync_of_each_state_at_a_time_and_few_get_a_state() {
         let transfers = Transfers::default();
-        let given = (1..=GIVEN_MAX as u64).map(|node| transfers.begin(NodeId(node), true));
+        let given = (1..=GIVEN_MAX as u64).map(|node| transfers.begin(NodeId(node), Service::Give));
         let mut given: Vec<_> = given.map(Option::unwrap).collect();
-        assert!(transfers.begin(NodeId(1), false).is_none());
-        assert!(transfers.begin(NodeId(9), true).is_none());
-        let other = transfers.begin(NodeId(9), false);
-        assert!(other.is_some(), "it costs little");
-        drop((given.pop(), other));
-        assert!(transfers.begin(NodeId(9), true).is_some());
+        assert!(transfers.begin(NodeId(9), Service::Give).is_none());
+        let hold = |name| Service::Hold(MachineName::new(name).unwrap());
+        let held = ["a", "b", "a"].map(|name| transfers.begin(NodeId(9), hold(name)));
+        assert!(matches!(held, [Some(_), Some(_), None]));
+        drop(given.pop());
+        assert!(transfers.begin(NodeId(1), Service::Give).is_none());
+        assert!(transfers.begin(NodeId(9), Service::Give).is_some());
 
         let asked = (0..).take_while(|ticket| transfers.on_next(NodeId(1), *ticket));
         assert_eq!(asked.count(), PARTS_IN_FLIGHT);
