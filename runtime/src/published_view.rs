@@ -173,7 +173,9 @@ impl PublishedView {
         let seconds = |time: Time| time.since(Time::ZERO).as_secs();
         let same_second = before.filter(|it| seconds(it.at) == seconds(now));
         let specs = || node.config().roles.iter().chain(&placement.roles);
-        let same_specs = before.filter(|before| before.role_specs.iter().eq(specs()));
+        // Most rounds apply no entry, and then need not compare hundreds of roles.
+        let same_log = before.is_some_and(|it| it.status.applied == status.applied);
+        let same_specs = before.filter(|it| same_log || it.role_specs.iter().eq(specs()));
         PublishedView {
             at: now,
             former_voters: node.raft().former_voters(),
@@ -189,7 +191,7 @@ impl PublishedView {
                 None => Arc::new(node.membership().members().collect()),
             },
             members_changes: changes,
-            roles: match before.filter(|before| *before.roles == *roles) {
+            roles: match before.filter(|it| same_log || *it.roles == *roles) {
                 Some(before) => before.roles.clone(),
                 None => Arc::new(roles.clone()),
             },
@@ -197,7 +199,7 @@ impl PublishedView {
                 Some(before) => before.role_specs.clone(),
                 None => Arc::new(specs().cloned().collect()),
             },
-            placement: match before.filter(|before| *before.placement == *placement) {
+            placement: match before.filter(|it| same_log || *it.placement == *placement) {
                 Some(before) => before.placement.clone(),
                 None => Arc::new(placement.clone()),
             },
