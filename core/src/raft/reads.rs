@@ -366,6 +366,17 @@ struct PendingRead {
     index: Option<LogIndex>,
 }
 
+impl PendingRead {
+    /// Its answer, once its read index is committed. A test grants nothing, but clears `is_late`.
+    fn answer(&self, commit: LogIndex, is_late: &mut bool) -> Option<Output> {
+        let index = self.index.filter(|it| *it <= commit)?;
+        let is_test = self.purpose == ReadPurpose::RenewalTest;
+        *is_late &= !is_test;
+        let answer = (!is_test).then_some(index).ok_or(Unconfirmed::ByLeader);
+        Some(Reader::Host(self.ticket).answer(answer))
+    }
+}
+
 /// The pending reads of a node that does not lead (Raft thesis §6.4): it asks the leader for an
 /// index, and answers from its own state when it has committed as much.
 ///
@@ -446,7 +457,7 @@ impl Raft {
         if Some(reply.boot) != self.pending_reads.boot || self.leader != Some(from) {
             return;
         }
-        let open = &mut self.pending_reads.open;
+        let PendingReads { open, is_late, .. } = &mut self.pending_reads;
         let unanswered = |it: &PendingRead| it.number == reply.number && it.index.is_none();
         let Some(at) = open.iter().position(unanswered) else {
             return;
@@ -457,25 +468,18 @@ impl Raft {
             return self.out.push(Output::ReadRefused { ticket, why });
         };
         open[at].index = Some(index);
-        self.answer_pending_reads();
+        if let Some(answer) = open[at].answer(self.commit, is_late) {
+            open.remove(at);
+            self.out.push(answer);
+        }
     }
 
-    /// More is committed, or the leader has answered.
+    /// More is committed.
     pub(super) fn answer_pending_reads(&mut self) {
         let PendingReads { open, is_late, .. } = &mut self.pending_reads;
-        open.retain(|it| match it.index {
-            Some(index) if index <= self.commit => {
-                let is_test = it.purpose == ReadPurpose::RenewalTest;
-                *is_late &= !is_test;
-                let answer = if is_test {
-                    Err(Unconfirmed::ByLeader)
-                } else {
-                    Ok(index)
-                };
-                self.out.push(Reader::Host(it.ticket).answer(answer));
-                false
-            }
-            Some(_) | None => true,
+        open.retain(|it| {
+            let answer = it.answer(self.commit, is_late);
+            answer.map(|it| self.out.push(it)).is_none()
         });
     }
 
