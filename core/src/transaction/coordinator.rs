@@ -141,18 +141,8 @@ impl Coordinator {
         if operations.is_empty() {
             return cx.reply(ticket, Outcome::Committed);
         }
-        let finishing = self.running.values().filter(|it| it.is_finishing()).count();
-        let undecided = self.running.len() - finishing + self.waiting.len();
-        if undecided >= COORDINATED_MAX && undecided - self.exempt(&operations) >= COORDINATED_MAX {
+        if !self.admit(&operations) {
             return cx.reply(ticket, Outcome::Busy);
-        }
-        if finishing >= COORDINATED_MAX {
-            // More decisions for a silent participant would fill the log's state, which would then
-            // forget the oldest: the commits that this participant has yet to learn.
-            if operations.keys().any(|peer| self.is_silent(peer.node)) {
-                return cx.reply(ticket, Outcome::Busy);
-            }
-            self.make_room(finishing);
         }
         if let Some(epoch) = self.epoch {
             return self.start(cx, epoch, ticket, operations);
@@ -161,6 +151,28 @@ impl Coordinator {
         if !self.opening.is_set() {
             self.open(cx);
         }
+    }
+
+    /// Makes room for a new transaction; false if there is none.
+    fn admit(&mut self, operations: &Operations) -> bool {
+        let all = self.running.len() + self.waiting.len();
+        if all < COORDINATED_MAX {
+            return true;
+        }
+        let finishing = self.running.values().filter(|it| it.is_finishing()).count();
+        let undecided = all - finishing;
+        if undecided >= COORDINATED_MAX && undecided - self.exempt(operations) >= COORDINATED_MAX {
+            return false;
+        }
+        if finishing >= COORDINATED_MAX {
+            // More decisions for a silent participant would fill the log's state, which would then
+            // forget the oldest: the commits that this participant has yet to learn.
+            if operations.keys().any(|peer| self.is_silent(peer.node)) {
+                return false;
+            }
+            self.make_room(finishing);
+        }
+        true
     }
 
     /// How many transactions do not count against a new one: those that wait for a lone participant
@@ -493,7 +505,10 @@ impl Coordinator {
             .running_in(epoch)
             .find(|(_, it)| it.may_need_decision());
         let before = undecided.map_or(self.next, |(id, _)| id.number);
-        self.propose_settle(cx, epoch, before, self.settled + SETTLE_AFTER);
+        let least = self.settled + SETTLE_AFTER;
+        if before >= least {
+            self.propose_settle(cx, epoch, before, least);
+        }
     }
 
     /// The log has no room for a commit. A `Settle` was lost, or a slow transaction holds back the

@@ -264,9 +264,7 @@ impl Participant {
                 };
                 let ask_at = Some(at);
                 known.phase = Phase::InDoubt { since, ask_at };
-                if self.deadline().is_none_or(|next| at < next.at) {
-                    self.asking.set(at);
-                }
+                self.wake_by(at);
             }
             Vote::No { .. } | Vote::ReadOnly if is_aborted => {
                 self.known.remove(&transaction);
@@ -275,15 +273,12 @@ impl Participant {
             Vote::No { why } if known.is_alone => {
                 known.refused = Some(why.clone());
                 known.phase = Phase::Ended { since };
-                self.arm();
+                self.wake_by(since + ENDED_RETENTION);
             }
             // Asked again, the host might say yes, and commit after the caller has its answer.
             Vote::ReadOnly if known.is_alone => {
                 known.phase = Phase::Ended { since };
-                // Whatever else the timer waits for comes earlier.
-                if !self.asking.is_set() {
-                    self.asking.set(since + ENDED_RETENTION);
-                }
+                self.wake_by(since + ENDED_RETENTION);
             }
             Vote::No { .. } | Vote::ReadOnly => _ = self.known.remove(&transaction),
         }
@@ -351,10 +346,12 @@ impl Participant {
             Some(coordinator) if known.is_alone && commits => {
                 let vote = Vote::Yes;
                 cx.send(coordinator.node, Message::Vote { transaction, vote });
-                self.arm();
+                self.wake_by(cx.now + ENDED_RETENTION);
             }
             // Its coordinator, if it lives, retransmits `Finish` until that is confirmed.
-            Some(_) if known.is_resolved || known.is_alone && known.refused.is_some() => self.arm(),
+            Some(_) if known.is_resolved || known.is_alone && known.refused.is_some() => {
+                self.wake_by(cx.now + ENDED_RETENTION);
+            }
             Some(coordinator) => {
                 if let Some(why) = self.known.remove(&transaction).and_then(|it| it.refused) {
                     let vote = Vote::No { why };
@@ -438,6 +435,13 @@ impl Participant {
             });
         }
         self.arm();
+    }
+
+    /// Like `arm` after one new deadline, but without a scan of all transactions.
+    fn wake_by(&mut self, at: Time) {
+        if self.deadline().is_none_or(|next| at < next.at) {
+            self.asking.set(at);
+        }
     }
 
     fn arm(&mut self) {
