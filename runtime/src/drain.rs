@@ -76,7 +76,7 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
 /// after `limit` if that is shorter.
 pub(crate) async fn finish_prepared<S: Runtime>(context: &NodeContext<S>, limit: Duration) {
     let began = context.runtime.now();
-    let oldest = || context.services.stats().unfinished_since;
+    let oldest = || context.services.transactions().unfinished_since;
     let finished = async {
         while !context.mailbox.is_closed() && oldest().is_some_and(|since| since <= began) {
             context.runtime.sleep(HAND_OVER_AGAIN).await;
@@ -93,7 +93,7 @@ fn can_hand_over<S: Runtime>(context: &NodeContext<S>) -> bool {
         let me = context.name.node;
         let live = || view.members.iter().filter(|it| it.state.is_live());
         let drains = |it: &Member| view.placement.draining.get(&it.node) == Some(&it.peer().boot);
-        context.services.stats().sessions.is_started
+        context.services.sessions(context.runtime.now()).is_started
             && view.pause.is_none()
             && live().any(|it| it.node == me)
             && live().any(|it| it.node != me && !it.is_witness && !drains(it))
@@ -118,7 +118,7 @@ pub(crate) async fn hand_over<S: Runtime>(
     mut progress: impl FnMut(&sessions::Status) + Send,
 ) {
     while !context.mailbox.is_closed() {
-        let status = context.services.stats().sessions;
+        let status = context.services.sessions(context.runtime.now());
         let view = context.published.view();
         let (is_draining, is_paused) =
             view.map_or((false, false), |it| (it.is_draining, it.pause.is_some()));
@@ -138,7 +138,10 @@ pub(crate) async fn hand_over<S: Runtime>(
 /// Whether this node has no sessions and no copies. It can get some after a handover has ended,
 /// if the leader chose it before it applied the drain.
 pub(crate) fn is_handed_over<S: Runtime>(context: &NodeContext<S>) -> bool {
-    context.services.stats().sessions.is_handed_over(true)
+    context
+        .services
+        .sessions(context.runtime.now())
+        .is_handed_over(true)
 }
 
 /// Completes when this node owns buckets and none of them has had a backup for
@@ -147,7 +150,7 @@ pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
     let mut since = context.runtime.now();
     while context.runtime.now().since(since) < context.proposal_timeout {
         context.runtime.sleep(HAND_OVER_AGAIN).await;
-        let status = context.services.stats().sessions;
+        let status = context.services.sessions(context.runtime.now());
         if status.buckets == 0 || status.without_backup < status.buckets {
             since = context.runtime.now();
         }

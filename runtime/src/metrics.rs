@@ -92,13 +92,12 @@ impl Metrics {
             recording: u64::from(Arc::strong_count(&context.recorder_token) > 1),
             ..Metrics::default()
         };
-        let services = context.services.stats();
-        sum.sessions_migrated = services.sessions.migrated;
-        sum.transactions_committed = services.transactions.committed;
-        sum.transactions_aborted = services.transactions.aborted;
-        sum.transactions_recovered = services.transactions.recovered;
-        let now = context.runtime.now();
-        sum.oldest_in_doubt = services.in_doubt_since.map(|since| now.since(since));
+        let (now, transactions) = (context.runtime.now(), context.services.transactions());
+        sum.sessions_migrated = context.services.sessions(now).migrated;
+        sum.transactions_committed = transactions.stats.committed;
+        sum.transactions_aborted = transactions.stats.aborted;
+        sum.transactions_recovered = transactions.stats.recovered;
+        sum.oldest_in_doubt = transactions.in_doubt_since.map(|since| now.since(since));
         sum.oldest_in_doubt_seconds = seconds(sum.oldest_in_doubt);
         let totals = context.directory.totals();
         sum.messages_sent = totals.sessions.frames_sent;

@@ -208,7 +208,7 @@ impl<S: Runtime> NodeContext<S> {
         let now = self.runtime.now();
         let mut problems = Vec::from_iter(self.refusals.superseded(now));
         problems.extend(self.machines.problems(now, BATCH_SLOW));
-        problems.extend(self.services.stats().problem(now));
+        problems.extend(self.services.transactions().problem(now));
         problems
     }
 

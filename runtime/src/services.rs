@@ -11,7 +11,7 @@ pub(crate) mod service_task;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -19,9 +19,9 @@ use quorate_core::id::{NodeId, Peer};
 use quorate_core::membership::MemberEvent;
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
-use quorate_core::sessions;
+use quorate_core::sessions::{self, Sessions};
 use quorate_core::time::Time;
-use quorate_core::transaction;
+use quorate_core::transaction::{self, Transactions};
 
 use crate::participant::AnyParticipant;
 
@@ -63,20 +63,36 @@ pub(crate) enum ServiceEvent {
     Abandoned { number: u64 },
 }
 
-/// What the machines have counted.
+/// The state machines. The task locks one for each step. A summary scans all buckets or all
+/// transactions, which takes much longer than a step, so it is made only when somebody asks.
+struct Machines {
+    transactions: Mutex<Transactions>,
+    sessions: Mutex<Sessions>,
+}
+
+impl Machines {
+    fn transactions(&self) -> MutexGuard<'_, Transactions> {
+        (self.transactions.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn sessions(&self) -> MutexGuard<'_, Sessions> {
+        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A summary of the transactions of this node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ServiceStats {
-    pub(crate) transactions: transaction::Stats,
+pub(crate) struct TransactionStatus {
+    pub(crate) stats: transaction::Stats,
     /// Since when the oldest transaction of this host is in doubt.
     pub(crate) in_doubt_since: Option<Time>,
     /// When the host got the oldest transaction that it has not finished.
     pub(crate) unfinished_since: Option<Time>,
     /// Since when the host's oldest call of `in_doubt` or `prepare` runs.
     pub(crate) preparing_since: Option<Time>,
-    pub(crate) sessions: sessions::Status,
 }
 
-impl ServiceStats {
+impl TransactionStatus {
     /// Describes a transaction that has held the host's locks for too long, if there is one.
     pub(crate) fn problem(&self, now: Time) -> Option<String> {
         let is_late = |since: Option<Time>| since.is_some_and(|it| now.since(it) > UNFINISHED_MAX);
@@ -102,7 +118,8 @@ pub(crate) struct Services {
     own: Sender<ServiceEvent>,
     inbox: Mutex<Option<Inbox>>,
     participant: Option<Arc<dyn AnyParticipant>>,
-    stats: Mutex<ServiceStats>,
+    /// Set when the task starts.
+    machines: OnceLock<Machines>,
     numbers: AtomicU64,
 }
 
@@ -142,12 +159,7 @@ impl Services {
             own,
             inbox: Mutex::new(Some(inbox)),
             participant,
-            stats: Mutex::new(ServiceStats {
-                // Until the host has reported what an earlier boot prepared.
-                unfinished_since: Some(Time::ZERO),
-                preparing_since: Some(Time::ZERO),
-                ..ServiceStats::default()
-            }),
+            machines: OnceLock::new(),
             numbers: AtomicU64::new(1),
         }
     }
@@ -206,8 +218,26 @@ impl Services {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(crate) fn stats(&self) -> ServiceStats {
-        *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn transactions(&self) -> TransactionStatus {
+        let Some(transactions) = self.machines.get().map(Machines::transactions) else {
+            // The host has not yet reported what an earlier boot prepared.
+            return TransactionStatus {
+                unfinished_since: Some(Time::ZERO),
+                preparing_since: Some(Time::ZERO),
+                ..TransactionStatus::default()
+            };
+        };
+        TransactionStatus {
+            stats: transactions.stats(),
+            in_doubt_since: transactions.in_doubt().map(|(_, since)| since).min(),
+            unfinished_since: transactions.unfinished_since(),
+            preparing_since: transactions.preparing_since(),
+        }
+    }
+
+    pub(crate) fn sessions(&self, now: Time) -> sessions::Status {
+        let status = self.machines.get().map(|it| it.sessions().status(now));
+        status.unwrap_or_default()
     }
 
     /// Closes the queues, which fails all waiting and future calls.
@@ -236,7 +266,7 @@ mod tests {
     #[test]
     fn transaction_that_does_not_end_is_a_problem_after_half_a_minute() {
         let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
-        let mut stats = Services::new(None).stats();
+        let mut stats = Services::new(None).transactions();
         assert_eq!(stats.problem(at(30)), None);
         assert!(stats.problem(at(31)).unwrap().contains("`in_doubt`"));
         // The host reports a transaction of an earlier boot.
@@ -245,7 +275,7 @@ mod tests {
         stats.preparing_since = Some(at(39));
         assert!(stats.problem(at(70)).unwrap().contains("`prepare`"));
         assert!(stats.problem(at(71)).unwrap().contains("its locks"));
-        assert_eq!(ServiceStats::default().problem(at(71)), None);
+        assert_eq!(TransactionStatus::default().problem(at(71)), None);
     }
 
     #[test]

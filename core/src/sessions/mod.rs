@@ -454,7 +454,13 @@ impl Sessions {
         Some(&store.records.get(&session)?.record)
     }
 
-    /// A summary of the sessions on this node.
+    /// Returns [`Status::migrated`] alone.
+    #[must_use]
+    pub fn migrated(&self) -> u64 {
+        self.migrated
+    }
+
+    /// A summary of the sessions on this node. It scans all buckets.
     #[must_use]
     pub fn status(&self, now: Time) -> Status {
         let stores = self.owned().filter_map(|(number, _)| self.held.get(number));

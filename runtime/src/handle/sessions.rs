@@ -185,11 +185,13 @@ impl<S: Runtime> Sessions<S> {
     }
 
     /// Returns how many sessions this node owns, and the progress of copying them to their backups.
+    /// Sessions wait while it scans their buckets, so do not call it for each request.
     ///
     /// # Errors
     /// [`Error::NotStarted`].
     pub fn status(&self) -> Result<sessions::Status, Error> {
-        Ok(self.manager.running()?.context.services.stats().sessions)
+        let context = &self.manager.running()?.context;
+        Ok(context.services.sessions(context.runtime.now()))
     }
 
     async fn hold(&self, id: SessionId, request: Request) -> Result<Session<S>, Error> {

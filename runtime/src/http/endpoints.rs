@@ -234,7 +234,8 @@ impl<S: Runtime> Endpoints<S> {
         let leaders = history.leaders.iter().map(|(at, term, leader)| {
             json!({ "ago_ms": ago(*at), "term": term.0, "leader": leader.map(|node| node.0) })
         });
-        let services = self.context.services.stats();
+        let transactions = self.context.services.transactions();
+        let sessions = self.context.services.sessions(self.context.runtime.now());
         let restart = view.placement.restart.as_ref().map(|plan| {
             json!({
                 "id": plan.id.0,
@@ -267,18 +268,18 @@ impl<S: Runtime> Endpoints<S> {
             "disk_stalled": view.is_disk_stalled,
             "strategy": self.context.router.strategy().to_string(),
             "sessions": {
-                "held": services.sessions.sessions,
-                "buckets": services.sessions.buckets,
-                "backups": services.sessions.backups,
-                "uncopied": services.sessions.uncopied,
-                "migrated": services.sessions.migrated,
+                "held": sessions.sessions,
+                "buckets": sessions.buckets,
+                "backups": sessions.backups,
+                "uncopied": sessions.uncopied,
+                "migrated": sessions.migrated,
             },
             "transactions": {
-                "committed": services.transactions.committed,
-                "aborted": services.transactions.aborted,
-                "recovered": services.transactions.recovered,
-                "in_doubt_ms": services.in_doubt_since.map(ago),
-                "unfinished_ms": services.unfinished_since.map(ago),
+                "committed": transactions.stats.committed,
+                "aborted": transactions.stats.aborted,
+                "recovered": transactions.stats.recovered,
+                "in_doubt_ms": transactions.in_doubt_since.map(ago),
+                "unfinished_ms": transactions.unfinished_since.map(ago),
             },
             "restart": restart,
             "events": events.collect::<Vec<Value>>(),

@@ -21,7 +21,7 @@ use quorate_core::transaction::{self, Transactions};
 use quorate_core::transport::Priority;
 use quorate_core::wire::codec;
 
-use super::{PROBE, ServiceEvent};
+use super::{Machines, PROBE, ServiceEvent};
 use crate::event::ClusterEvent;
 use crate::link::connecting;
 use crate::link::resettable_timer::ResettableTimer;
@@ -59,9 +59,11 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
     random.copy_from_slice(&context.runtime.entropy()[..8]);
     let mut task = Task {
         context: context.clone(),
-        transactions: Transactions::new(me),
-        sessions: Sessions::new(me),
-        has_sessions_changed: false,
+        machines: context.services.machines.get_or_init(|| Machines {
+            transactions: Transactions::new(me).into(),
+            sessions: Sessions::new(me).into(),
+        }),
+        migrated: 0,
         first_ticket: u64::from_le_bytes(random) >> 1,
         ends: BTreeMap::new(),
         answers: BTreeMap::new(),
@@ -176,11 +178,11 @@ fn warn_of_forgotten(node: NodeId, command: &TransactionCommand, outcome: Option
     }
 }
 
-struct Task<S: Runtime> {
+struct Task<'a, S: Runtime> {
     context: Arc<NodeContext<S>>,
-    transactions: Transactions,
-    sessions: Sessions,
-    has_sessions_changed: bool,
+    machines: &'a Machines,
+    /// The migrated sessions that events have reported.
+    migrated: u64,
     first_ticket: u64,
     /// Who waits for the end of a transaction.
     ends: BTreeMap<Ticket, Sender<transaction::Outcome>>,
@@ -192,10 +194,10 @@ struct Task<S: Runtime> {
     next_warning: Time,
 }
 
-impl<S: Runtime> Task<S> {
+impl<S: Runtime> Task<'_, S> {
     fn deadline(&self) -> Option<Time> {
-        let machines = [self.transactions.deadline(), self.sessions.deadline()];
-        let [transactions, sessions] = machines;
+        let transactions = self.machines.transactions().deadline();
+        let sessions = self.machines.sessions().deadline();
         Deadline::earliest(transactions, sessions).map(|deadline| deadline.at)
     }
 
@@ -287,27 +289,14 @@ impl<S: Runtime> Task<S> {
     fn tick(&mut self) {
         let now = self.context.runtime.now();
         let is_due = |deadline: Option<Deadline>| deadline.is_some_and(|due| due.at <= now);
-        if is_due(self.transactions.deadline()) {
+        if is_due(self.machines.transactions().deadline()) {
             self.step_transactions(transaction::Input::Tick);
         }
-        if is_due(self.sessions.deadline()) {
+        if is_due(self.machines.sessions().deadline()) {
             self.step_sessions(sessions::Input::Tick);
         }
-        let in_doubt = self.transactions.in_doubt().map(|(_, since)| since);
-        let in_doubt_since = in_doubt.min();
-        // Counting the sessions takes as long as some of them do.
-        let is_counted = std::mem::take(&mut self.has_sessions_changed);
-        let sessions = is_counted.then(|| self.sessions.status(now));
-        let shown = self.context.services.stats.lock();
-        let mut shown = shown.unwrap_or_else(PoisonError::into_inner);
-        shown.transactions = self.transactions.stats();
-        shown.in_doubt_since = in_doubt_since;
-        shown.unfinished_since = self.transactions.unfinished_since();
-        shown.preparing_since = self.transactions.preparing_since();
-        let sessions = sessions.unwrap_or(shown.sessions);
-        let count = sessions.migrated - shown.sessions.migrated;
-        shown.sessions = sessions;
-        drop(shown);
+        let count = self.machines.sessions().migrated() - self.migrated;
+        self.migrated += count;
         if count > 0 {
             let event = ClusterEvent::SessionsMigrated { count };
             self.context.event_bus.publish(now, event);
@@ -317,7 +306,7 @@ impl<S: Runtime> Task<S> {
     fn step_transactions(&mut self, input: transaction::Input) {
         let mut out = Vec::new();
         let now = self.context.runtime.now();
-        self.transactions.step(now, input, &mut out);
+        self.machines.transactions().step(now, input, &mut out);
         for output in out {
             match output {
                 transaction::Output::Send { to, message } => {
@@ -343,8 +332,8 @@ impl<S: Runtime> Task<S> {
 
     fn step_sessions(&mut self, input: sessions::Input) {
         let mut out = Vec::new();
-        self.has_sessions_changed = true;
-        self.sessions
+        self.machines
+            .sessions()
             .step(self.context.runtime.now(), input, &mut out);
         for output in out {
             match output {
