@@ -44,6 +44,9 @@ const STREAMS_MAX: usize = 1024;
 
 /// Receives the messages, requests and streams sent to this node's host. Also implements `Stream`,
 /// for messages and requests. Clones share one queue: each message goes to one of them.
+///
+/// A message wakes all clones that wait as a `Stream`, and only one that waits in
+/// [`next`](Self::next). So use that method in a pool of many workers.
 #[derive(Debug)]
 pub struct Messages {
     all: Arc<Receivers>,

@@ -88,7 +88,7 @@ pub use replies::{Reply, WAITING_REPLY_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 pub use session::{Lost, Session, Stall};
 pub use stats::{PathMeasurement, SessionStats, Stats};
-pub use traffic::{Outcome, Traffic, TrafficOutput, WaiterKey};
+pub use traffic::{FIRST_WAITERS, Outcome, Traffic, TrafficOutput, WaiterKey};
 
 use self::handshake::Limits;
 use crate::settings::{ms, secs, settings};

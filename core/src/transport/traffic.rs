@@ -32,6 +32,11 @@ const SEND_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// A session that sends less than this in a `retry_interval` is idle. Where frames wait for a slow
 /// path, they leave in full segments.
 const BUSY_BYTES: usize = SEGMENT_BYTES / 2;
+/// When there is new room, the owner need wake only this many senders of each class, and one more
+/// for each that stops waiting. It wakes all when [`Traffic::tick`] reports [`Output::Room`].
+pub const FIRST_WAITERS: usize = 8;
+/// A sender behind those tries again after this long at most.
+const WAKE_ALL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The session with one other node, and who on this host waits for what.
 #[derive(Debug)]
@@ -46,6 +51,8 @@ pub struct Traffic<W> {
     blocked: BTreeMap<WaiterKey, usize>,
     /// The bytes that have waited so far in each class. That is the position of the next waiter.
     joined: PerClass<u64>,
+    /// Set when a sender found no room, and more than [`FIRST_WAITERS`] wait.
+    wake_all_at: Option<Time>,
     /// The boot of the peer that was admitted last. The session is with that one.
     boot: u64,
     connections: usize,
@@ -148,6 +155,7 @@ impl<W> Traffic<W> {
             backlogs: PerClass::default(),
             blocked: BTreeMap::new(),
             joined: PerClass::default(),
+            wake_all_at: None,
             boot: 0,
             connections: 0,
             address: None,
@@ -193,6 +201,9 @@ impl<W> Traffic<W> {
                 }
             }
             Err(SubmitError::Full) => {
+                if self.blocked.len() > FIRST_WAITERS {
+                    self.wake_all_at.get_or_insert(now + WAKE_ALL_INTERVAL);
+                }
                 // A stream keeps the queue full while the peer takes everything. It leaves the next
                 // room to a message that waits. With no waiter, the timer is from an earlier
                 // refusal, perhaps hours ago.
@@ -485,6 +496,9 @@ impl<W> Traffic<W> {
                 sink(TrafficOutput::Link(&Output::Room));
             }
         }
+        if self.wake_all_at.take_if(|at| *at <= now).is_some() {
+            sink(TrafficOutput::Link(&Output::Room));
+        }
         self.time_out_sends(now, sink);
         let stall = self.session.tick(now);
         if let Some(Stall::Failed(lost)) = stall {
@@ -547,7 +561,9 @@ impl<W> Traffic<W> {
         if let Some(at) = self.send_timeout.round_end {
             include(at);
         }
-        self.backlog_deadlines().for_each(include);
+        self.backlog_deadlines()
+            .chain(self.wake_all_at)
+            .for_each(include);
         first
     }
 

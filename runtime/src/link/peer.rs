@@ -3,6 +3,7 @@
 
 mod links;
 mod replies;
+mod sleepers;
 pub(crate) mod streams;
 
 use std::fmt;
@@ -19,10 +20,11 @@ use futures_channel::oneshot::{Receiver, channel};
 use quorate_core::id::NodeId;
 use quorate_core::time::Time;
 use quorate_core::transport::{
-    Config, Outgoing, Output, Priority, SessionStats, Stall, Stats, SubmitError, Traffic,
-    TrafficOutput, WaiterKey,
+    Config, FIRST_WAITERS, Outgoing, Output, Priority, SessionStats, Stall, Stats, SubmitError,
+    Traffic, TrafficOutput, WaiterKey,
 };
 
+use self::sleepers::Sleepers;
 use super::external::External;
 use super::reassembly::{Reassembly, SessionGeneration};
 use super::requests::{Answered, Confirmation, Waiter};
@@ -48,8 +50,10 @@ pub(crate) struct Peer {
     links: Mutex<Links>,
     /// Something is to be transmitted.
     writable: Event,
-    /// What was refused as full may be tried again.
+    /// Streams and services may try again what was refused as full.
     room: Event,
+    /// The same for the host's messages and requests.
+    sleepers: Sleepers,
     /// The session's timer runs again.
     watched: Event,
     taken: [Taken; Priority::ALL.len()],
@@ -153,6 +157,7 @@ impl Peer {
             links: Mutex::default(),
             writable: Event::new(),
             room: Event::new(),
+            sleepers: Sleepers::default(),
             watched: Event::new(),
             taken: Default::default(),
             taken_step: config.credit_bytes / 64,
@@ -326,9 +331,16 @@ impl Peer {
         self.writable.notify(usize::MAX);
     }
 
-    /// Wakes the senders that found no room.
+    /// Wakes the senders that may find room now.
     pub(super) fn wake_senders(&self) {
         self.room.notify(usize::MAX);
+        self.sleepers.wake(FIRST_WAITERS);
+    }
+
+    /// Also wakes the senders at the back of the line, after a timer or at the end.
+    fn wake_all_senders(&self) {
+        self.room.notify(usize::MAX);
+        self.sleepers.wake(usize::MAX);
     }
 
     pub(super) fn on_writable(&self) -> EventListener {
@@ -381,7 +393,7 @@ impl Peer {
         let has_room = take(&mut state.has_room);
         drop(state);
         if has_room {
-            self.wake_senders();
+            self.wake_all_senders();
             self.flush();
         }
         stall
@@ -402,7 +414,7 @@ impl Peer {
         state.needs_connection = true;
         state.give_up();
         drop(state);
-        self.wake_senders();
+        self.wake_all_senders();
     }
 
     /// Hands a message of `len` bytes over as soon as the queue of its priority has room for it.
@@ -422,13 +434,14 @@ impl Peer {
         }
         let key = self.lock().traffic.enqueue_waiter(priority, len);
         let _blocked = BlockedSender { peer: self, key };
-        let gives_up = || self.lock().traffic.has_timed_out(key);
-        let submit_or_give_up = || match submit(key) {
-            Err(SubmitError::Full) if gives_up() => Ok(Err(SubmitError::Full)),
-            Err(SubmitError::Full) => Err(SubmitError::Full),
-            done => Ok(done),
-        };
-        self.when_room(submit_or_give_up).await?
+        let attempts = poll_fn(|cx| {
+            self.sleepers.register(key, cx.waker());
+            match submit(key) {
+                Err(SubmitError::Full) if !self.lock().traffic.has_timed_out(key) => Poll::Pending,
+                done => Poll::Ready(done),
+            }
+        });
+        attempts.await
     }
 
     /// Hands something over, as soon as there is room for it.
@@ -477,7 +490,7 @@ impl Peer {
         state.is_over = true;
         state.give_up();
         drop(state);
-        self.wake_senders();
+        self.wake_all_senders();
     }
 
     pub(crate) fn session_stats(&self) -> (SessionStats, usize) {
@@ -553,6 +566,7 @@ struct BlockedSender<'a> {
 impl Drop for BlockedSender<'_> {
     fn drop(&mut self) {
         let frees_room = self.peer.lock().traffic.dequeue_waiter(self.key);
+        self.peer.sleepers.leave(self.key);
         if frees_room {
             self.peer.wake_senders();
         }

@@ -478,6 +478,22 @@ async fn message_to_the_own_node_waits_for_room() {
     node.shutdown().await;
 }
 
+#[tokio::test]
+async fn send_passes_thousands_that_are_no_longer_polled() {
+    let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
+    let connected = pair.send(MessagePriority::Normal, text(1)).await;
+    assert_eq!((connected, pair.next().await), (Ok(()), text(1)));
+    let (long, mut forgotten) = (text(64 << 10), Vec::new());
+    for _ in 0..10_000 {
+        let mut send = Box::pin(pair.a.send_message(B, pair.address, &long));
+        assert_eq!(poll_once(&mut send).await, None);
+        forgotten.push(send);
+    }
+    let last = pair.send(MessagePriority::Normal, text(2));
+    let read = async { while pair.next().await != text(2) {} };
+    assert_eq!(zip(last, read).await.0, Ok(()));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_sends_share_one_dial_and_its_result() {
     let runtime = TokioRuntime::default();

@@ -5,8 +5,8 @@ use alloc::vec::Vec;
 
 use super::super::frame::{Header, Kind};
 use super::super::{
-    Config, Link, Outcome, Outgoing, Priority, Reply, Stall, SubmitError, Traffic, TrafficOutput,
-    VersionRange, WAITING_REPLY_BYTES_MAX, WaiterKey,
+    Config, FIRST_WAITERS, Link, Outcome, Outgoing, Output, Priority, Reply, Stall, SubmitError,
+    Traffic, TrafficOutput, VersionRange, WAITING_REPLY_BYTES_MAX, WaiterKey,
 };
 use super::harness::{End, Event, NOW, config, exchange, hello, pair};
 use crate::time::Time;
@@ -703,4 +703,22 @@ fn goodbye_waits_for_waiting_replies() {
     }
     events.retain(|it| matches!(it, Event::Reply(..)));
     assert_eq!((events.len(), a.link.has_sent_goodbye()), (200, true));
+}
+
+#[test]
+fn timer_wakes_a_sender_behind_the_first_waiters_once_after_its_attempt() {
+    for (ahead, expected) in [(FIRST_WAITERS - 1, 0), (FIRST_WAITERS, 1)] {
+        let mut a = Host::with_full_window();
+        for _ in 0..=ahead {
+            let key = a.traffic.enqueue_waiter(Priority::Low, 1000);
+            assert!(!a.offer_at(key, 1000));
+        }
+        let mut wakes = 0;
+        while let Some(at) = a.traffic.deadline().filter(|at| *at < NOW + ms(500)) {
+            a.traffic.tick(at, &mut |output| {
+                wakes += u32::from(matches!(output, TrafficOutput::Link(Output::Room)));
+            });
+        }
+        assert_eq!(wakes, expected);
+    }
 }
