@@ -3,7 +3,7 @@
 
 mod links;
 mod replies;
-mod sleepers;
+mod sender_wakers;
 pub(crate) mod streams;
 
 use std::fmt;
@@ -24,7 +24,7 @@ use quorate_core::transport::{
     Traffic, TrafficOutput, WaiterKey,
 };
 
-use self::sleepers::Sleepers;
+use self::sender_wakers::SenderWakers;
 use super::external::External;
 use super::reassembly::{Reassembly, SessionGeneration};
 use super::requests::{Answered, Confirmation, Waiter};
@@ -53,7 +53,7 @@ pub(crate) struct Peer {
     /// Streams and services may try again what was refused as full.
     room: Event,
     /// The same for the host's messages and requests.
-    sleepers: Sleepers,
+    wakers: SenderWakers,
     /// The session's timer runs again.
     watched: Event,
     taken: [Taken; Priority::ALL.len()],
@@ -157,7 +157,7 @@ impl Peer {
             links: Mutex::default(),
             writable: Event::new(),
             room: Event::new(),
-            sleepers: Sleepers::default(),
+            wakers: SenderWakers::default(),
             watched: Event::new(),
             taken: Default::default(),
             taken_step: config.credit_bytes / 64,
@@ -334,13 +334,13 @@ impl Peer {
     /// Wakes the senders that may find room now.
     pub(super) fn wake_senders(&self) {
         self.room.notify(usize::MAX);
-        self.sleepers.wake(FIRST_WAITERS);
+        self.wakers.wake(FIRST_WAITERS);
     }
 
     /// Also wakes the senders at the back of the line, after a timer or at the end.
     fn wake_all_senders(&self) {
         self.room.notify(usize::MAX);
-        self.sleepers.wake(usize::MAX);
+        self.wakers.wake(usize::MAX);
     }
 
     pub(super) fn on_writable(&self) -> EventListener {
@@ -435,7 +435,7 @@ impl Peer {
         let key = self.lock().traffic.enqueue_waiter(priority, len);
         let _blocked = BlockedSender { peer: self, key };
         let attempts = poll_fn(|cx| {
-            self.sleepers.register(key, cx.waker());
+            self.wakers.register(key, cx.waker());
             match submit(key) {
                 Err(SubmitError::Full) if !self.lock().traffic.has_timed_out(key) => Poll::Pending,
                 done => Poll::Ready(done),
@@ -566,7 +566,7 @@ struct BlockedSender<'a> {
 impl Drop for BlockedSender<'_> {
     fn drop(&mut self) {
         let frees_room = self.peer.lock().traffic.dequeue_waiter(self.key);
-        self.peer.sleepers.leave(self.key);
+        self.peer.wakers.leave(self.key);
         if frees_room {
             self.peer.wake_senders();
         }

@@ -16,9 +16,9 @@ type Classes = [BTreeMap<WaiterKey, Waker>; Priority::ALL.len()];
 
 /// Wakers run and drop without the lock: either may drop a task, and with it a sender.
 #[derive(Default)]
-pub(super) struct Sleepers(Mutex<Classes>);
+pub(super) struct SenderWakers(Mutex<Classes>);
 
-impl Sleepers {
+impl SenderWakers {
     /// A sender calls this before each attempt, so that it misses no room.
     pub(super) fn register(&self, key: WaiterKey, waker: &Waker) {
         let _replaced = self.lock()[key.priority().index()].insert(key, waker.clone());
@@ -68,17 +68,17 @@ mod tests {
 
     #[test]
     fn first_senders_of_each_class_wake_and_each_that_leaves_wakes_the_next() {
-        let (sleepers, (sender, woken)) = (Sleepers::default(), mpsc::channel());
+        let (wakers, (sender, woken)) = (SenderWakers::default(), mpsc::channel());
         let mut traffic = Traffic::<()>::new(Config::LAN);
         let classes = [Priority::High, Priority::Low].repeat(5);
         let keys = Vec::from_iter(classes.iter().map(|it| traffic.enqueue_waiter(*it, 1)));
         for (nth, key) in keys.iter().enumerate().rev() {
-            sleepers.register(*key, &Arc::new(Numbered(nth, sender.clone())).into());
+            wakers.register(*key, &Arc::new(Numbered(nth, sender.clone())).into());
         }
-        sleepers.wake(2);
+        wakers.wake(2);
         assert_eq!(Vec::from_iter(woken.try_iter()), [0, 2, 1, 3]);
-        sleepers.leave(keys[1]);
-        sleepers.leave(keys[4]);
+        wakers.leave(keys[1]);
+        wakers.leave(keys[4]);
         assert_eq!(Vec::from_iter(woken.try_iter()), [5, 6]);
     }
 }
