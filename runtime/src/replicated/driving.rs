@@ -239,14 +239,15 @@ impl Machines {
         None
     }
 
-    /// The node refuses more than `proposals_max`, and its other callers need some room. So a state
-    /// takes three quarters of what the other states leave, and busy ones approach equal shares. It
-    /// always gets one entry, because only its own answers let it go on.
+    /// The node refuses more than `proposals_max`, and an eighth of that is for its other callers.
+    /// A state takes six sevenths of what the other states leave, so busy ones approach equal
+    /// shares. It always gets one entry, because only its own answers let it go on.
     fn entries_max(&self, slot: &Arc<Slot>) -> usize {
         let others = self.all.values().filter(|it| !Arc::ptr_eq(&it.slot, slot));
         let taken = others.map(|it| it.entries_in_flight).sum();
-        let left = self.proposals_max.saturating_sub(taken).max(1);
-        left - left / 4
+        let shared = self.proposals_max - self.proposals_max.div_ceil(8);
+        let left = shared.saturating_sub(taken).max(1);
+        left - left / 7
     }
 
     /// The node has answered. Its task passes the answer on, behind the work of the log so far.
@@ -447,11 +448,11 @@ mod tests {
 
     #[test]
     fn states_share_the_proposals_of_their_node_and_leave_room_for_other_callers() {
-        let (slots, mut machines) = (Slots::default(), Machines::new(70));
+        let (slots, mut machines) = (Slots::default(), Machines::new(80));
         let (mut in_flight, mut replies) = (VecDeque::new(), Vec::new());
-        for name in ["first", "second"] {
+        for name in ["a", "b", "c", "d", "e"] {
             let slot = slots.get(&MachineName::new(name).unwrap());
-            for client in 0..500 {
+            for client in 0..1000 {
                 let (request, guard) = (Some((ClientId(client), RequestId(1))), None);
                 let (waiter, reply) = oneshot::channel();
                 replies.push(reply);
@@ -460,13 +461,13 @@ mod tests {
             }
             machines.served.push(slot);
         }
-        for _ in 0..600 {
+        for _ in 0..2000 {
             in_flight.extend(std::iter::from_fn(|| machines.next(Time::ZERO)));
-            assert!(in_flight.len() < 70);
+            assert!(in_flight.len() < 75);
             machines.answered(in_flight.pop_front().unwrap().1, Err(Refusal::Unknown));
         }
         for state in machines.all.values() {
-            assert!(state.entries_in_flight > 25, "{}", state.entries_in_flight);
+            assert!(state.entries_in_flight > 10, "{}", state.entries_in_flight);
         }
     }
 
