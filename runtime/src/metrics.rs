@@ -93,7 +93,7 @@ impl Metrics {
             ..Metrics::default()
         };
         let (now, transactions) = (context.runtime.now(), context.services.transactions());
-        sum.sessions_migrated = context.services.sessions(now).migrated;
+        sum.sessions_migrated = context.services.sessions_migrated.load(Ordering::Relaxed);
         sum.transactions_committed = transactions.stats.committed;
         sum.transactions_aborted = transactions.stats.aborted;
         sum.transactions_recovered = transactions.stats.recovered;

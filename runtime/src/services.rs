@@ -11,7 +11,7 @@ pub(crate) mod service_task;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -65,12 +65,12 @@ pub(crate) enum ServiceEvent {
 
 /// The state machines. The task locks one for each step. A summary scans all buckets or all
 /// transactions, which takes much longer than a step, so it is made only when somebody asks.
-struct Machines {
+struct ServiceMachines {
     transactions: Mutex<Transactions>,
     sessions: Mutex<Sessions>,
 }
 
-impl Machines {
+impl ServiceMachines {
     fn transactions(&self) -> MutexGuard<'_, Transactions> {
         (self.transactions.lock()).unwrap_or_else(PoisonError::into_inner)
     }
@@ -78,6 +78,13 @@ impl Machines {
     fn sessions(&self) -> MutexGuard<'_, Sessions> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Where the summaries come from.
+enum Source {
+    Running(Arc<ServiceMachines>),
+    /// Before the task starts, and after it ends: a handle must not keep all sessions in memory.
+    Stopped(TransactionStatus, sessions::Status),
 }
 
 /// A summary of the transactions of this node.
@@ -118,8 +125,9 @@ pub(crate) struct Services {
     own: Sender<ServiceEvent>,
     inbox: Mutex<Option<Inbox>>,
     participant: Option<Arc<dyn AnyParticipant>>,
-    /// Set when the task starts.
-    machines: OnceLock<Machines>,
+    source: Mutex<Source>,
+    /// The migrated sessions that events have reported.
+    pub(crate) sessions_migrated: AtomicU64,
     numbers: AtomicU64,
 }
 
@@ -153,13 +161,20 @@ impl Services {
             received: receiver,
             own: own_receiver,
         };
+        // The host has not yet reported what an earlier boot prepared.
+        let unreported = TransactionStatus {
+            unfinished_since: Some(Time::ZERO),
+            preparing_since: Some(Time::ZERO),
+            ..TransactionStatus::default()
+        };
         Services {
             received,
             received_bytes: Mutex::default(),
             own,
             inbox: Mutex::new(Some(inbox)),
             participant,
-            machines: OnceLock::new(),
+            source: Mutex::new(Source::Stopped(unreported, sessions::Status::default())),
+            sessions_migrated: AtomicU64::new(0),
             numbers: AtomicU64::new(1),
         }
     }
@@ -219,14 +234,11 @@ impl Services {
     }
 
     pub(crate) fn transactions(&self) -> TransactionStatus {
-        let Some(transactions) = self.machines.get().map(Machines::transactions) else {
-            // The host has not yet reported what an earlier boot prepared.
-            return TransactionStatus {
-                unfinished_since: Some(Time::ZERO),
-                preparing_since: Some(Time::ZERO),
-                ..TransactionStatus::default()
-            };
+        let machines = match &*self.source() {
+            Source::Running(machines) => machines.clone(),
+            Source::Stopped(transactions, _) => return *transactions,
         };
+        let transactions = machines.transactions();
         TransactionStatus {
             stats: transactions.stats(),
             in_doubt_since: transactions.in_doubt().map(|(_, since)| since).min(),
@@ -236,8 +248,15 @@ impl Services {
     }
 
     pub(crate) fn sessions(&self, now: Time) -> sessions::Status {
-        let status = self.machines.get().map(|it| it.sessions().status(now));
-        status.unwrap_or_default()
+        let machines = match &*self.source() {
+            Source::Running(machines) => machines.clone(),
+            Source::Stopped(_, sessions) => return *sessions,
+        };
+        machines.sessions().status(now)
+    }
+
+    fn source(&self) -> MutexGuard<'_, Source> {
+        self.source.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Closes the queues, which fails all waiting and future calls.

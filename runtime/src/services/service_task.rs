@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use quorate_core::transaction::{self, Transactions};
 use quorate_core::transport::Priority;
 use quorate_core::wire::codec;
 
-use super::{Machines, PROBE, ServiceEvent};
+use super::{PROBE, ServiceEvent, ServiceMachines, Source};
 use crate::event::ClusterEvent;
 use crate::link::connecting;
 use crate::link::resettable_timer::ResettableTimer;
@@ -59,17 +60,18 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
     random.copy_from_slice(&context.runtime.entropy()[..8]);
     let mut task = Task {
         context: context.clone(),
-        machines: context.services.machines.get_or_init(|| Machines {
+        machines: Arc::new(ServiceMachines {
             transactions: Transactions::new(me).into(),
             sessions: Sessions::new(me).into(),
         }),
-        migrated: 0,
         first_ticket: u64::from_le_bytes(random) >> 1,
         ends: BTreeMap::new(),
         answers: BTreeMap::new(),
         dialled: BTreeMap::new(),
         next_warning: Time::ZERO,
     };
+    let services = &context.services;
+    *services.source() = Source::Running(task.machines.clone());
     let mut timer = ResettableTimer::new(&context.runtime);
     loop {
         let due = async {
@@ -80,7 +82,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
         let received = async { inbox.received.recv().await.ok().map(Some) };
         let next = or(or(own, received), due);
         let Some(first) = context.tasks.until_stopped(next).await.flatten() else {
-            return;
+            break;
         };
         for event in first.into_iter().chain(inbox.waiting()).take(ROUND) {
             task.take(event);
@@ -91,6 +93,9 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
             yield_now().await;
         }
     }
+    let sessions = services.sessions(context.runtime.now());
+    let stopped = Source::Stopped(services.transactions(), sessions);
+    *services.source() = stopped;
 }
 
 /// Asks the host what it had prepared when its last process ended.
@@ -178,11 +183,9 @@ fn warn_of_forgotten(node: NodeId, command: &TransactionCommand, outcome: Option
     }
 }
 
-struct Task<'a, S: Runtime> {
+struct Task<S: Runtime> {
     context: Arc<NodeContext<S>>,
-    machines: &'a Machines,
-    /// The migrated sessions that events have reported.
-    migrated: u64,
+    machines: Arc<ServiceMachines>,
     first_ticket: u64,
     /// Who waits for the end of a transaction.
     ends: BTreeMap<Ticket, Sender<transaction::Outcome>>,
@@ -194,7 +197,7 @@ struct Task<'a, S: Runtime> {
     next_warning: Time,
 }
 
-impl<S: Runtime> Task<'_, S> {
+impl<S: Runtime> Task<S> {
     fn deadline(&self) -> Option<Time> {
         let transactions = self.machines.transactions().deadline();
         let sessions = self.machines.sessions().deadline();
@@ -295,8 +298,9 @@ impl<S: Runtime> Task<'_, S> {
         if is_due(self.machines.sessions().deadline()) {
             self.step_sessions(sessions::Input::Tick);
         }
-        let count = self.machines.sessions().migrated() - self.migrated;
-        self.migrated += count;
+        let migrated = self.machines.sessions().migrated();
+        let reported = &self.context.services.sessions_migrated;
+        let count = migrated - reported.swap(migrated, Ordering::Relaxed);
         if count > 0 {
             let event = ClusterEvent::SessionsMigrated { count };
             self.context.event_bus.publish(now, event);
