@@ -445,7 +445,7 @@ struct Files {
     lock: File,
     /// The names of all segments.
     names: BTreeSet<String>,
-    /// The last segment, how much of it is written, and how much allocated.
+    /// The last segment, how much of it is written, and up to where it was last filled with zeros.
     last: Option<(File, u64, u64)>,
     /// A moving average of the lengths of batches.
     batch_bytes: usize,

@@ -48,7 +48,8 @@ pub(super) struct Progress {
     /// The last round that was sent when `matched` rose. A conflict from a later round means that
     /// the follower has lost its log.
     match_round: u64,
-    /// The round of the last long message, until the follower has received it.
+    /// The round of the last long message, until the follower has received it. Round 0 stands for
+    /// those that earlier terms may have left in the connection.
     pub(super) long_round: Option<u64>,
     /// When it last answered, unless it waited for its disk then.
     pub(super) last_contact: Option<Time>,

@@ -44,8 +44,9 @@ const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(6);
 const LEADER_CHECK_DELAY: Duration = Duration::from_millis(100);
 /// It asks one node for this long, and each next one for twice as long: that one may hang, too.
 const LEADER_CHECK_TURN: Duration = Duration::from_millis(500);
-/// A request is repeated for at least this long, which is also the limit of one attempt. So a short
-/// timeout of one caller never makes the client leave a healthy node, or stay with a silent one.
+/// A request is repeated for at least this long, less one attempt if nodes refuse it. This is also
+/// the limit of one attempt. So a short timeout of one caller never makes the client leave a
+/// healthy node, or stay with a silent one.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 /// The default timeout of a call. A request that was sent at once ends first, and says why.
 const TIMEOUT: Duration = RETRY_MIN.saturating_add(ATTEMPT_TIMEOUT);
