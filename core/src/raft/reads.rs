@@ -367,7 +367,7 @@ struct PendingRead {
 }
 
 impl PendingRead {
-    /// Its answer, once its read index is committed. A test grants nothing, but clears `is_late`.
+    /// Its answer, once its read index is committed. A `RenewalTest` only clears `is_late`.
     fn answer(&self, commit: LogIndex, is_late: &mut bool) -> Option<Output> {
         let index = self.index.filter(|it| *it <= commit)?;
         let is_test = self.purpose == ReadPurpose::RenewalTest;
@@ -474,7 +474,7 @@ impl Raft {
         }
     }
 
-    /// More is committed.
+    /// Answers the reads whose read index is now committed.
     pub(super) fn answer_pending_reads(&mut self) {
         let PendingReads { open, is_late, .. } = &mut self.pending_reads;
         open.retain(|it| {

@@ -40,7 +40,7 @@ use quorate_core::transport::Priority;
 use quorate_core::voters::Voters;
 use quorate_core::wire::codec;
 
-use self::messages::{Answer, Message, PARTS_IN_FLIGHT, Request, Service, Size, body_of};
+use self::messages::{Answer, Job, Message, PARTS_IN_FLIGHT, Request, Size, body_of};
 use super::slot::{Fetched, Opened, Slot};
 use crate::error::Error;
 use crate::free_space::leaves_free_space;
@@ -104,9 +104,9 @@ pub(crate) fn receive<S: Runtime>(
             return true;
         }
     };
-    let service = wanted.map_or(Service::Hold(machine.clone()), |_| Service::Give);
+    let job = wanted.map_or(Job::Hold(machine.clone()), |_| Job::Give);
     let slot = context.machines.find(&machine);
-    let Some((slot, next)) = slot.zip(transfers.begin(from, service)) else {
+    let Some((slot, next)) = slot.zip(transfers.begin(from, job)) else {
         refuse(&peer, ticket);
         return true;
     };

@@ -76,7 +76,7 @@ pub(crate) struct Transfers {
     asked: Mutex<BTreeMap<u64, (NodeId, oneshot::Sender<Answer>)>>,
     /// What this node does for which other one. The channel takes the tickets of requests for
     /// parts, and closes when the work ends.
-    served: Mutex<BTreeMap<(NodeId, Service), Sender<u64>>>,
+    served: Mutex<BTreeMap<(NodeId, Job), Sender<u64>>>,
     /// The nodes that this one fetches a state from.
     sources: Mutex<BTreeSet<NodeId>>,
 }
@@ -91,7 +91,7 @@ impl Drop for Fetch<'_> {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Service {
+pub(super) enum Job {
     /// Send any state.
     Give,
     /// Sync this state. All large states of a node ask at once, for the same snapshot.
@@ -117,12 +117,12 @@ impl Transfers {
     }
 
     /// Begins to serve a node, until the receiver is dropped; `None` if that is too much (I3).
-    pub(super) fn begin(&self, from: NodeId, service: Service) -> Option<Receiver<u64>> {
+    pub(super) fn begin(&self, from: NodeId, job: Job) -> Option<Receiver<u64>> {
         let mut served = lock(&self.served);
         served.retain(|_, next| !next.is_closed());
-        let given = served.keys().filter(|it| it.1 == Service::Give).count();
-        let is_full = service == Service::Give && given >= GIVEN_MAX;
-        let key = (from, service);
+        let given = served.keys().filter(|it| it.1 == Job::Give).count();
+        let is_full = job == Job::Give && given >= GIVEN_MAX;
+        let key = (from, job);
         if is_full || served.contains_key(&key) {
             return None;
         }
@@ -141,7 +141,7 @@ impl Transfers {
     /// Whether somebody serves this request for a part.
     pub(super) fn on_next(&self, from: NodeId, ticket: u64) -> bool {
         let served = lock(&self.served);
-        let next = served.get(&(from, Service::Give));
+        let next = served.get(&(from, Job::Give));
         next.is_some_and(|it| it.try_send(ticket).is_ok())
     }
 }
@@ -159,15 +159,15 @@ mod tests {
     #[test]
     fn node_has_one_transfer_and_one_sync_of_each_state_at_a_time_and_few_get_a_state() {
         let transfers = Transfers::default();
-        let given = (1..=GIVEN_MAX as u64).map(|node| transfers.begin(NodeId(node), Service::Give));
+        let given = (1..=GIVEN_MAX as u64).map(|node| transfers.begin(NodeId(node), Job::Give));
         let mut given: Vec<_> = given.map(Option::unwrap).collect();
-        assert!(transfers.begin(NodeId(9), Service::Give).is_none());
-        let hold = |name| Service::Hold(MachineName::new(name).unwrap());
+        assert!(transfers.begin(NodeId(9), Job::Give).is_none());
+        let hold = |name| Job::Hold(MachineName::new(name).unwrap());
         let held = ["a", "b", "a"].map(|name| transfers.begin(NodeId(9), hold(name)));
         assert!(matches!(held, [Some(_), Some(_), None]));
         drop(given.pop());
-        assert!(transfers.begin(NodeId(1), Service::Give).is_none());
-        assert!(transfers.begin(NodeId(9), Service::Give).is_some());
+        assert!(transfers.begin(NodeId(1), Job::Give).is_none());
+        assert!(transfers.begin(NodeId(9), Job::Give).is_some());
 
         let asked = (0..).take_while(|ticket| transfers.on_next(NodeId(1), *ticket));
         assert_eq!(asked.count(), PARTS_IN_FLIGHT);
