@@ -113,6 +113,8 @@ pub enum Wake {
     Bootstrap,
     /// The leader's next heartbeat.
     Heartbeat,
+    /// No append has taken the leader's commit index along.
+    Commit,
     /// The leader checks that a quorum still answers.
     QuorumCheck,
     /// A transfer of leadership has taken too long.

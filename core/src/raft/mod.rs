@@ -114,6 +114,10 @@ settings! {
         /// successor before `election_timeout_min` is over. When you turn leases off or lower that
         /// timeout, keep each node stopped for the old timeout.
         lease_drift_ppm: u32 = 0; 0 => 200_000;
+        /// While each write follows the last one within this time, a new commit index waits up to
+        /// this long for the next append, which saves a message for each follower. Followers apply
+        /// those writes that much later, unless they proposed them. 0 sends it at once.
+        commit_piggyback: Duration = ms(2); ms(0) => ms(50);
         /// Entries in one message.
         entries_per_append_max: usize = 512; 1 => 65_536;
         /// Payload bytes in one message (one entry may exceed it alone).
@@ -657,6 +661,7 @@ impl Raft {
         if let RaftState::Leader(state) = &self.state {
             include(state.heartbeat.deadline(Wake::Heartbeat));
             include(state.quorum_check.deadline(Wake::QuorumCheck));
+            include(state.announcement.timer.deadline(Wake::Commit));
             include(state.read_check.deadline(Wake::Read));
             include(state.transfer.as_ref().map(Transfer::deadline));
         }

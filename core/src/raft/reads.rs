@@ -111,6 +111,9 @@ impl Raft {
             {
                 state.last_renewals.insert(from, now);
             }
+            if self.is_announcement_delayed() {
+                self.on_send_commit(from);
+            }
             self.confirm(now, Reader::Peer(from, ask));
         }
     }

@@ -5,7 +5,8 @@
 //! message without entries that claims everything sent before it, so its answer tells of any loss.
 //! When the commit index advances, followers with nothing in flight get it at once, the others with
 //! their next message, or once they have answered. A node that has forwarded one of those entries
-//! gets it at once, since its host waits. Nobody answers a message with only that index.
+//! gets it at once, since its host waits. Nobody answers a message with only that index. While one
+//! write follows another, the next append replaces that message ([`CommitAnnouncement`]).
 //!
 //! An acknowledgement waits for the follower's disk. A heartbeat that arrives meanwhile is also
 //! answered at once, with `Syncing`. So reads do not wait for that disk, and the leader can tell a
@@ -87,6 +88,7 @@ pub(super) struct LeaderState {
     /// The last two samples of the commit index, `election_timeout_min` apart, oldest first.
     commit_samples: [Option<LogIndex>; 2],
     next_commit_sample: Time,
+    pub(super) announcement: CommitAnnouncement,
     pub(super) lease: Lease,
     pub(super) heartbeat: Timer,
     /// Heartbeats so far.
@@ -134,6 +136,37 @@ impl LeaderState {
     /// The last message that a majority, the leader included, has answered.
     pub(super) fn answered_by_quorum(&self, me: NodeId, voters: &Voters) -> u64 {
         self.reached(voters, (me, u64::MAX), |it| it.answered)
+    }
+}
+
+/// Lets a new commit index wait for the next append, as TCP delays an acknowledgement.
+///
+/// It waits at most `commit_piggyback`, and only if the last proposal came that soon after a
+/// commit. So a lone write is announced at once, and each write of a series costs two messages for
+/// a follower instead of three.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct CommitAnnouncement {
+    /// A proposal before this time continues a series.
+    series_end: Time,
+    is_in_series: bool,
+    /// Set while the commit index waits.
+    pub(super) timer: Timer,
+}
+
+impl CommitAnnouncement {
+    /// New entries take the commit index along.
+    fn on_proposal(&mut self, now: Time) {
+        self.is_in_series = now < self.series_end;
+        self.timer.stop();
+    }
+
+    fn on_commit(&mut self, series_end: Time, may_wait: bool) {
+        self.series_end = series_end;
+        if !(may_wait && self.is_in_series) {
+            self.timer.stop();
+        } else if !self.timer.is_set() {
+            self.timer.set(series_end);
+        }
     }
 }
 
@@ -284,6 +317,7 @@ impl Raft {
             state.commit_samples = [state.commit_samples[1], commit];
             state.next_commit_sample = now + self.config.election_timeout_min;
         }
+        let is_announcement_due = state.announcement.timer.fire(now);
         if state.heartbeat.fire(now) {
             state.read_check.stop();
             let interval = self.config.heartbeat_interval;
@@ -308,6 +342,9 @@ impl Raft {
             self.transfer_if_should_not_lead(now);
         } else if state.read_check.fire(now) {
             self.send_to_voters();
+        }
+        if is_announcement_due {
+            self.announce_commit();
         }
     }
 
@@ -531,10 +568,11 @@ impl Raft {
 
     fn on_matched(&mut self, now: Time, from: NodeId) {
         self.advance_commit(now);
+        let is_delayed = self.is_announcement_delayed();
         if let Some((progress, mut context)) = self.follower(from) {
             context.stream(from, progress);
             // Its host may wait for this entry, and the next heartbeat can be 50 ms away.
-            if progress.misses_commit(context.commit) {
+            if !is_delayed && progress.misses_commit(context.commit) {
                 context.send_commit(from, progress);
             }
         }
@@ -543,7 +581,7 @@ impl Raft {
 
     /// Commits what a majority holds durably, once the last of it is of this term (I5).
     fn advance_commit(&mut self, now: Time) {
-        let RaftState::Leader(state) = &self.state else {
+        let RaftState::Leader(state) = &mut self.state else {
             return;
         };
         if self.commit >= self.log.last_index() {
@@ -562,16 +600,31 @@ impl Raft {
         if held <= self.commit || !(is_of_this_term || mutant!(CommitOldTerm)) {
             return;
         }
+        // An internal entry may move a role, and then a failover waits for it.
+        let may_wait = self.commit >= state.renewal_index && !state.followers.is_empty();
+        let series_end = now + self.config.commit_piggyback;
+        state.announcement.on_commit(series_end, may_wait);
         self.commit_up_to(held);
         // TimeoutNow must leave before the commit index: followers hang up on a removed leader.
         self.conclude_change(now);
         self.stream_to_all();
+        if !self.is_announcement_delayed() {
+            self.announce_commit();
+        }
+        self.confirm_waiting_reads();
+    }
+
+    pub(super) fn is_announcement_delayed(&self) -> bool {
+        matches!(&self.state, RaftState::Leader(state) if state.announcement.timer.is_set())
+    }
+
+    /// Sends the commit index to the followers that lack it and have nothing in flight.
+    fn announce_commit(&mut self) {
         self.for_each_follower(|context, to, progress| {
-            if progress.is_idle() {
+            if progress.is_idle() && progress.commit_sent < context.commit {
                 context.send_commit(to, progress);
             }
         });
-        self.confirm_waiting_reads();
     }
 
     /// Whether this term's leader knows the latest commit index: an entry of its own is committed
@@ -746,7 +799,10 @@ impl Raft {
             }
         }
         let last = self.log.last_index();
-        if last > before {
+        if last > before
+            && let RaftState::Leader(state) = &mut self.state
+        {
+            state.announcement.on_proposal(now);
             self.stats.entries_proposed += last.0 - before.0;
             self.persist_own(now, before.next());
             self.stream_to_all();

@@ -1,5 +1,6 @@
 //! Tests of whole clusters, of single nodes, and with random faults.
 
+mod announcement;
 mod batch;
 mod bootstrap;
 mod change;
