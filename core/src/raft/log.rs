@@ -166,12 +166,25 @@ impl Log {
         removes_change || self.voters_at_end().0 > end
     }
 
+    /// The last entry that does not fit into `bytes_max`, counted backwards from `index`.
+    pub(super) fn last_beyond(&self, index: LogIndex, bytes_max: usize) -> LogIndex {
+        let mut bytes = 0_usize;
+        let mut earlier = self.entries.iter().rev().filter(|it| it.index <= index);
+        let beyond = earlier.find(|entry| {
+            bytes = bytes.saturating_add(size_of(entry));
+            bytes > bytes_max
+        });
+        beyond.map_or(self.base, |entry| entry.index)
+    }
+
     /// Keeps only what comes after `index`.
     pub(super) fn drop_up_to(&mut self, index: LogIndex) {
         let (Some(term), Some(at)) = (self.term_at(index), self.position(index)) else {
             return;
         };
         self.entries.drain(..=at);
+        // Between two snapshots of a steady load, the log only doubles.
+        self.entries.shrink_to(4 * self.entries.len());
         (self.base, self.base_term) = (index, term);
         let passed = self.voters.partition_point(|(at, _)| *at <= index);
         self.voters.drain(..passed.saturating_sub(1));

@@ -186,6 +186,8 @@ impl Assembly {
 
 /// Bytes of entries after which a snapshot is tried again that was too large.
 const REFUSED_BYTES: usize = 16 << 20;
+/// This many bytes of entries before a snapshot may stay in memory, or twice its threshold.
+const KEPT_BYTES: usize = 64 << 20;
 
 /// Log compaction: the state takes the place of its beginning (Raft thesis §5.1).
 ///
@@ -199,7 +201,7 @@ const REFUSED_BYTES: usize = 16 << 20;
 /// A state that is too large is tried again after [`REFUSED_BYTES`] more.
 ///
 /// In memory the log is kept from the snapshot before on, so that a follower that lags a little
-/// catches up by entries.
+/// catches up by entries. [`KEPT_BYTES`] limits that when a snapshot was long overdue.
 impl Raft {
     /// After how many bytes of committed entries the next snapshot is due.
     pub(super) fn snapshot_threshold(&self) -> usize {
@@ -251,9 +253,10 @@ impl Raft {
         let bytes = snapshot.meta().len;
         self.note(Notice::SnapshotTaken { index, bytes });
         self.persist_snapshot(&snapshot);
+        let kept_max = KEPT_BYTES.max(self.snapshot_threshold().saturating_mul(2));
         self.snapshot = Some(snapshot);
-        // Drop only the entries that the previous snapshot covers.
         self.log.drop_up_to(last);
+        self.log.drop_up_to(self.log.last_beyond(index, kept_max));
     }
 
     /// Makes a snapshot durable, and with it all that the records before it say of the log.

@@ -394,3 +394,20 @@ fn follower_slightly_behind_a_snapshot_catches_up_by_entries() {
     assert!(cluster.has_committed(slow, last));
     assert_eq!(cluster.raft(slow).stats().snapshots_installed, 0);
 }
+
+#[test]
+fn overdue_snapshot_releases_the_backlog_that_it_covers() {
+    let (mut raft, long) = (leading(), Payload::from(alloc::vec![7; (1 << 20) - 32]));
+    for index in 2..=1000 {
+        do_step(&mut raft, 1000, propose([long.clone()]));
+        receive(&mut raft, 1000, 1, append_reply(1, 0, matched(index)));
+        for held in [index - 1, index] {
+            receive(&mut raft, 1000, 2, append_reply(1, 1, matched(held)));
+        }
+    }
+    for (index, base) in [(900, 900 - 64), (910, 900)] {
+        let (index, state) = (LogIndex(index), Payload::default());
+        do_step(&mut raft, 1000, Input::Compact { index, state });
+        assert_eq!(raft.base(), LogIndex(base));
+    }
+}
