@@ -41,6 +41,8 @@ use crate::yielding::{WakeLater, YieldCounter};
 const SHARED_MESSAGES: usize = 4;
 /// Streams that may wait for the host.
 const STREAMS_MAX: usize = 1024;
+/// The queue does not shrink below this many messages.
+const CAPACITY_KEPT: usize = 8192;
 
 /// Receives the messages, requests and streams sent to this node's host. Also implements `Stream`,
 /// for messages and requests. Clones share one queue: each message goes to one of them.
@@ -479,6 +481,14 @@ impl Inbox {
         self.queue.room.reserve(usage, len)
     }
 
+    /// Frees the queue's spare capacity after a backlog. It is called periodically, so that a queue
+    /// that often fills and empties is not reallocated each time.
+    pub(crate) fn shrink(&self) {
+        let Held { messages, runs, .. } = &mut *self.queue.lock();
+        messages.shrink_to(CAPACITY_KEPT.max(4 * messages.len()));
+        runs.shrink_to(CAPACITY_KEPT.max(4 * runs.len()));
+    }
+
     pub(crate) fn close(&self) {
         self.queue.lock().is_closed = true;
         self.queue.arrived.notify(usize::MAX);
@@ -530,6 +540,16 @@ mod tests {
         let services = crate::services::Services::new(None).into();
         let usage = inbox.usage(Holder::Node(NodeId(node)));
         Peer::new(NodeId(node), None, &config(), clock, usage, services)
+    }
+
+    #[test]
+    fn queue_shrinks_after_a_backlog_and_keeps_its_messages() {
+        let (inbox, messages) = test_inbox(&config());
+        inbox.put(None, &mut (0..100_000).map(|_| message(1)).collect());
+        (1..100_000).for_each(|_| drop(messages.try_next()));
+        inbox.shrink();
+        assert!(inbox.queue.lock().messages.capacity() < 2 * CAPACITY_KEPT);
+        assert!(messages.try_next().is_some());
     }
 
     #[test]

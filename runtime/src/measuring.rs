@@ -22,7 +22,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Samples that are reported together; the highest one counts as the bandwidth.
 const SAMPLES: usize = 5;
 
-/// Passes measurements on until the node stops.
+/// Passes measurements on until the node stops. Also shrinks the inbox, which has no task.
 pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>) {
     let mut measured: BTreeMap<NodeId, Measurement> = BTreeMap::new();
     for nth in 1usize.. {
@@ -35,6 +35,9 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>) {
             let direct = connections.iter().filter(|it| it.relay().is_none());
             let taken = direct.filter_map(|it| it.take_measurement());
             taken.for_each(|path| add(&mut measured, peer.node(), path));
+        }
+        if nth % SAMPLES == 0 {
+            context.inbox.shrink();
         }
         if nth % SAMPLES == 0 && !measured.is_empty() {
             let command = Command::Measured(std::mem::take(&mut measured).into_values().collect());

@@ -277,7 +277,12 @@ impl<S: Runtime> ConnectionTask<S> {
                     read_buffer.consume(taken);
                 }
                 Woken::Read(Err(error)) => return ConnectionEnd::Socket(error),
-                Woken::Due => self.connection.tick(&mut received),
+                Woken::Due => {
+                    // The connection is quiet, so it frees the buffers of its last burst.
+                    received = Received::default();
+                    read_buffer.shrink();
+                    self.connection.tick(&mut received);
+                }
                 Woken::Changed => changed = connection.link.changed.listen(),
             }
         }

@@ -45,6 +45,13 @@ impl ReadBuffer {
         &mut self.bytes[self.len..]
     }
 
+    /// Returns to the initial size, and keeps what was not consumed.
+    pub(super) fn shrink(&mut self) {
+        self.read_bytes = READ_BYTES_MIN;
+        self.bytes.truncate(self.len + READ_BYTES_MIN);
+        self.bytes.shrink_to_fit();
+    }
+
     /// Marks `count` bytes of the room as filled.
     pub(super) fn commit(&mut self, count: usize) {
         self.len += count;
@@ -72,6 +79,8 @@ mod tests {
         assert_eq!([1000; 7].map(|it| read(&mut buffer, it)), [4; 7]);
         let rooms = [usize::MAX; 7].map(|it| read(&mut buffer, it));
         assert_eq!(rooms, [4, 8, 16, 32, 64, 128, 128]);
+        buffer.shrink();
+        assert_eq!(read(&mut buffer, 1000), 4);
     }
 
     #[test]
@@ -80,6 +89,7 @@ mod tests {
         for piece in record.chunks(1000) {
             buffer.room()[..piece.len()].copy_from_slice(piece);
             buffer.commit(piece.len());
+            buffer.shrink();
         }
         assert_eq!(buffer.bytes(), record);
     }
