@@ -116,7 +116,9 @@ impl Pace {
             // After an outage it grows again, but not so far that it would soon have to shrink.
             self.limit = lowered.max(LIMIT_LOW.min(fitting * 3 / 2));
         } else if carried.is_some() {
+            // A smaller step may not make room for one more command, and then nothing grows.
             self.limit = within_target(load)
+                .max(LIMIT_LOW)
                 .min(2 * load)
                 .clamp(self.limit, LIMIT_MAX);
         }
@@ -198,6 +200,19 @@ mod tests {
             round(&mut pace, Some(full), 2500);
         }
         assert_eq!(pace.limit(), LIMIT_LOW);
+    }
+
+    #[test]
+    fn batches_of_whole_commands_grow_again_after_an_outage_on_a_slow_path() {
+        for (cost, ms) in [(1000, 1200), (600, 2000), (16_000, 1900)] {
+            let mut pace = Pace::default();
+            assert_eq!(round(&mut pace, None, 600_000), 1);
+            for _ in 0..6 {
+                let commands = (pace.limit() / cost).max(1);
+                round(&mut pace, Some(commands * cost), ms);
+            }
+            assert!(pace.limit() >= LIMIT_LOW, "{cost} B: {pace:?}");
+        }
     }
 
     #[test]
