@@ -633,8 +633,9 @@ impl<S: Runtime> Driver<S> {
             }
         }
         drop(waiting);
-        context.machines.close();
+        // First, so that a caller who comes after the states are closed finds no mailbox.
         parts.close_mailbox();
+        context.machines.close();
         let _late = context
             .runtime
             .within(STOP_TIMEOUT, parts.tasks.recv())
