@@ -310,7 +310,10 @@ impl<S: Runtime> Task<S> {
     fn step_transactions(&mut self, input: transaction::Input) {
         let mut out = Vec::new();
         let now = self.context.runtime.now();
-        self.machines.transactions().step(now, input, &mut out);
+        // Locked until the messages are queued: a drain ends as soon as it sees nothing unfinished.
+        let machines = self.machines.clone();
+        let mut transactions = machines.transactions();
+        transactions.step(now, input, &mut out);
         for output in out {
             match output {
                 transaction::Output::Send { to, message } => {
