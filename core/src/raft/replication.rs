@@ -160,11 +160,9 @@ impl CommitAnnouncement {
         self.timer.stop();
     }
 
-    fn on_commit(&mut self, series_end: Time, may_wait: bool) {
+    fn on_commit(&mut self, series_end: Time) {
         self.series_end = series_end;
-        if !(may_wait && self.is_in_series) {
-            self.timer.stop();
-        } else if !self.timer.is_set() {
+        if self.is_in_series && !self.timer.is_set() {
             self.timer.set(series_end);
         }
     }
@@ -176,6 +174,8 @@ pub(super) struct SendContext<'a> {
     pub(super) round: &'a mut u64,
     term: Term,
     commit: LogIndex,
+    /// The commit index that idle followers get at once. A later one waits for the next append.
+    commit_due: LogIndex,
     log: &'a Log,
     snapshot: Option<&'a Snapshot>,
     config: &'a Config,
@@ -568,11 +568,10 @@ impl Raft {
 
     fn on_matched(&mut self, now: Time, from: NodeId) {
         self.advance_commit(now);
-        let is_delayed = self.is_announcement_delayed();
         if let Some((progress, mut context)) = self.follower(from) {
             context.stream(from, progress);
             // Its host may wait for this entry, and the next heartbeat can be 50 ms away.
-            if !is_delayed && progress.misses_commit(context.commit) {
+            if progress.misses_commit(context.commit_due) {
                 context.send_commit(from, progress);
             }
         }
@@ -600,28 +599,28 @@ impl Raft {
         if held <= self.commit || !(is_of_this_term || mutant!(CommitOldTerm)) {
             return;
         }
-        // An internal entry may move a role, and then a failover waits for it.
-        let may_wait = self.commit >= state.renewal_index && !state.followers.is_empty();
-        let series_end = now + self.config.commit_piggyback;
-        state.announcement.on_commit(series_end, may_wait);
+        if !state.followers.is_empty() {
+            let series_end = now + self.config.commit_piggyback;
+            state.announcement.on_commit(series_end);
+        }
         self.commit_up_to(held);
         // TimeoutNow must leave before the commit index: followers hang up on a removed leader.
         self.conclude_change(now);
         self.stream_to_all();
-        if !self.is_announcement_delayed() {
-            self.announce_commit();
-        }
+        self.announce_commit();
         self.confirm_waiting_reads();
     }
 
-    pub(super) fn is_announcement_delayed(&self) -> bool {
+    /// Whether this leader's commit index waits for the next append, for up to `commit_piggyback`.
+    #[must_use]
+    pub fn is_announcement_delayed(&self) -> bool {
         matches!(&self.state, RaftState::Leader(state) if state.announcement.timer.is_set())
     }
 
-    /// Sends the commit index to the followers that lack it and have nothing in flight.
+    /// Sends the commit index to the followers that need it now and have nothing in flight.
     fn announce_commit(&mut self) {
         self.for_each_follower(|context, to, progress| {
-            if progress.is_idle() && progress.commit_sent < context.commit {
+            if progress.is_idle() && progress.commit_sent < context.commit_due {
                 context.send_commit(to, progress);
             }
         });
@@ -671,6 +670,11 @@ impl Raft {
             round: &mut state.round,
             term: self.term,
             commit: self.commit,
+            commit_due: match state.announcement.timer.is_set() {
+                // An internal entry may move a role, and then a failover waits for it.
+                true => self.commit.min(state.renewal_index),
+                false => self.commit,
+            },
             log: &self.log,
             snapshot: self.snapshot.as_ref(),
             config: &self.config,

@@ -186,7 +186,7 @@ impl Assembly {
 
 /// Bytes of entries after which a snapshot is tried again that was too large.
 const REFUSED_BYTES: usize = 16 << 20;
-/// This many bytes of entries before a snapshot may stay in memory, or twice its threshold.
+/// Bytes of entries before a snapshot that may stay in memory; twice its threshold if that is more.
 const KEPT_BYTES: usize = 64 << 20;
 
 /// Log compaction: the state takes the place of its beginning (Raft thesis §5.1).

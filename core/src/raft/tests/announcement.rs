@@ -7,12 +7,15 @@ use super::helpers::{append_reply, data, do_step, leading, matched, propose, rec
 
 /// The receiver and the commit index of each append.
 fn announced(out: &[Output]) -> Vec<(u64, u64)> {
-    let of = |it: &Output| match it {
-        Output::Send {
+    let of = |it: &Output| {
+        let Output::Send {
             to,
             message: Message::Append(append),
-        } => Some((to.0, append.commit.0)),
-        _ => None,
+        } = it
+        else {
+            return None;
+        };
+        Some((to.0, append.commit.0))
     };
     out.iter().filter_map(of).collect()
 }
@@ -69,6 +72,7 @@ fn internal_entry_is_announced_at_once_within_a_series() {
     let mut raft = in_series();
     do_step(&mut raft, 1011, Input::ProposeInternal { data: data(3) });
     do_step(&mut raft, 1011, propose([data(4)]));
+    assert_eq!(acknowledge(&mut raft, 1020, 3), [], "entry 4 is in flight");
     assert_eq!(acknowledge(&mut raft, 1020, 4), [(2, 4), (3, 4)]);
 }
 
