@@ -155,8 +155,14 @@ impl<S: Runtime> Driver<S> {
 
     /// Runs the node until it is shut down, abandoned, or has to halt.
     pub(crate) async fn run(mut self) {
-        let driven = AssertUnwindSafe(self.drive()).catch_unwind().await;
-        match driven {
+        let driving = async {
+            let stop_reason = self.drive().await;
+            if matches!(stop_reason, StopReason::Shutdown) {
+                self.announce_last_commit().await;
+            }
+            stop_reason
+        };
+        match AssertUnwindSafe(driving).catch_unwind().await {
             Ok(stop_reason) => self.stop(stop_reason).await,
             Err(panic) => {
                 let reason = "its event loop panicked".to_owned();
@@ -199,6 +205,16 @@ impl<S: Runtime> Driver<S> {
             if let Some(reason) = self.halted.take() {
                 return StopReason::Halted { reason };
             }
+        }
+    }
+
+    /// Lets a delayed commit index leave. The followers may be too few to elect another leader.
+    async fn announce_last_commit(&mut self) {
+        if self.parts.node.view().raft().is_announcement_delayed() {
+            let delay = self.parts.node.view().config().raft.commit_piggyback;
+            self.parts.context.runtime.sleep(delay).await;
+            self.step(Event::Tick);
+            self.perform();
         }
     }
 

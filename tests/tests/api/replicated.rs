@@ -165,6 +165,38 @@ async fn state_is_equal_on_every_node_after_restarts_on_smol() {
     state_is_equal_everywhere::<SmolRuntime>().await;
 }
 
+/// The follower cannot elect a successor, so only this leader can tell it.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_announces_its_last_write_before_it_shuts_down() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path()).with_stable_leader();
+    let mut all = Vec::new();
+    for node in [1, 2] {
+        let builder = cluster.node::<TokioRuntime>(node, 2).configure(|config| {
+            config.raft.commit_piggyback = Duration::from_millis(50);
+        });
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        let catalog = manager.replicated::<Catalog>("catalog").await;
+        all.push((manager, catalog.expect("it runs")));
+    }
+    let seed = all[0].0.local_addr().expect("it listens");
+    all[1].0.join_cluster(vec![seed]).await.expect("joined");
+    if leader(&all[0].0).await == NodeId(2) {
+        all.reverse();
+    }
+    let ((leading, written), (_, copy)) = (&all[0], &all[1]);
+    let mut changes = copy.changes();
+    for table in 1..=5 {
+        assert_eq!(apply(written, create(table)).await, Ok(Ok(table)));
+    }
+    leading.shutdown().await;
+    while copy.read_local(|it| it.tables.len()) != Ok(5) {
+        let changed = with_timeout(&TokioRuntime::default(), "a change", changes.next()).await;
+        changed.expect("the follower runs");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_are_a_stream_that_ends_when_the_node_stops() {
     let directory = tempfile::tempdir().expect("a directory");
