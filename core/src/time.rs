@@ -113,7 +113,7 @@ pub enum Wake {
     Bootstrap,
     /// The leader's next heartbeat.
     Heartbeat,
-    /// No append has taken the leader's commit index along.
+    /// The leader's delayed commit index is due.
     Commit,
     /// The leader checks that a quorum still answers.
     QuorumCheck,

@@ -208,7 +208,7 @@ impl<S: Runtime> Driver<S> {
         }
     }
 
-    /// Lets a delayed commit index leave. The followers may be too few to elect another leader.
+    /// Sends a delayed commit index. The followers may be too few to elect another leader.
     async fn announce_last_commit(&mut self) {
         if self.parts.node.view().raft().is_announcement_delayed() {
             let delay = self.parts.node.view().config().raft.commit_piggyback;
@@ -649,7 +649,7 @@ impl<S: Runtime> Driver<S> {
             }
         }
         drop(waiting);
-        // First, so that a caller who comes after the states are closed finds no mailbox.
+        // First: a call that reached the mailbox after the states closed would get no answer.
         parts.close_mailbox();
         context.machines.close();
         let _late = context

@@ -154,7 +154,7 @@ pub(super) struct CommitAnnouncement {
 }
 
 impl CommitAnnouncement {
-    /// New entries take the commit index along.
+    /// The append with the new entries carries the commit index.
     fn on_proposal(&mut self, now: Time) {
         self.is_in_series = now < self.series_end;
         self.timer.stop();

@@ -81,7 +81,7 @@ impl Machine {
             learner_heartbeat_divisor: 5,
             election_timeout_min: Duration::from_nanos(1),
             election_timeout_max: Duration::from_nanos(1),
-            // Time stands still here. The network delays and loses that message anyway.
+            // Time stands still here, and the network already delays and loses the commit index.
             commit_piggyback: Duration::ZERO,
             entries_per_append_max: bounds.entries_per_append_max,
             bytes_per_append_max: 1024,
