@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 
 use harness::{Cluster, address};
 use quorate_core::control;
-use quorate_core::id::Ticket;
+use quorate_core::id::{NodeId, RoleName, Ticket};
 use quorate_core::membership::State;
-use quorate_core::node::{Answer, Command, Refusal};
+use quorate_core::node::{Answer, Command, Event, Refusal};
+use quorate_core::placement::{Placement, RoleSpec};
 use quorate_core::raft::Role;
 
 /// A cluster of `nodes` members with a leader. The first `voters` of them vote.
@@ -115,7 +116,7 @@ fn leave_is_refused_for_a_voter_that_the_quorum_needs() {
         panic!("{:?}", cluster.answers[&ticket]);
     };
     let needed = Refusal::StillVotes {
-        leader: Some(quorate_core::id::NodeId(leader)),
+        leader: Some(NodeId(leader)),
         live: 1,
         needed: 2,
     };
@@ -180,7 +181,7 @@ fn voter_with_an_empty_disk_does_not_leave_while_its_old_vote_counts() {
 
 #[test]
 fn leader_stops_dialling_a_node_that_connected_after_it_had_left() {
-    let (mut cluster, gone) = (formed_cluster(3, 4, 1), quorate_core::id::NodeId(4));
+    let (mut cluster, gone) = (formed_cluster(3, 4, 1), NodeId(4));
     let ticket = cluster.command(4, Command::Leave);
     cluster.run_until(10_000, "it has left", |c| c.answers.contains_key(&ticket));
     cluster.run_for(1_000);
@@ -283,4 +284,66 @@ fn only_voter_that_has_restarted_does_not_leave_a_member_behind() {
             );
         }
     }
+}
+
+/// The node leaves, and its process keeps running.
+fn leave(cluster: &mut Cluster, node: u64) {
+    let ticket = cluster.command(node, Command::Leave);
+    cluster.run_until(10_000, "it has left", |c| c.answers.contains_key(&ticket));
+    assert_eq!(cluster.answers[&ticket], Ok(Answer::Left));
+}
+
+#[test]
+fn lease_ends_with_the_leave() {
+    for voters in [3, 1] {
+        let mut cluster = formed_cluster(voters, voters, 1);
+        let role = RoleName::new("work").expect("a name");
+        let spec = RoleSpec::new(role.clone(), Placement::Voter);
+        let create = control::PlacementCommand::CreateRole(spec);
+        let (request, command) = (None, control::Command::Placement(create));
+        cluster.command(1, Command::Propose { request, command });
+        cluster.run_for(10_000);
+        let state = cluster.node(1).view().control().state().role(&role);
+        let holder = state.and_then(|it| it.holder).expect("granted").node.0;
+        let has_lease = |c: &Cluster| c.node(holder).view().role_lease_end().is_some();
+        assert!(has_lease(&cluster));
+        leave(&mut cluster, holder);
+        assert!(!has_lease(&cluster), "{voters} voters");
+        cluster.run_for(5_000);
+        assert!(!has_lease(&cluster), "{voters} voters");
+        if voters == 1 {
+            cluster.command(holder, Command::Join { seeds: Vec::new() });
+            cluster.run_until(100, "the last voter has its role again", has_lease);
+        }
+    }
+}
+
+#[test]
+fn node_that_has_left_stops_dialling_a_member_that_dies() {
+    let mut cluster = formed_cluster(3, 4, 1);
+    cluster.run_for(10_000);
+    let follower = cluster.leader().expect("gathered") % 3 + 1;
+    leave(&mut cluster, 4);
+    cluster.kill(follower);
+    cluster.run_for(20_000);
+    let before = cluster.nodes[&4].recording().events.len();
+    cluster.run_for(30_000);
+    let events = cluster.nodes[&4].recording().events[before..].iter();
+    let dials = events.filter(|(_, it)| matches!(it, Event::DialFailed { .. }));
+    assert_eq!(dials.count(), 0);
+}
+
+#[test]
+fn leave_during_a_partition_becomes_known_after_it() {
+    let mut cluster = formed_cluster(3, 4, 1);
+    let all_see = |c: &Cluster, state| {
+        let known = |node| c.node(node).view().membership().member(NodeId(4));
+        (1..=3).all(|node| known(node).is_some_and(|it| it.state == state))
+    };
+    cluster.cut_off([4]);
+    leave(&mut cluster, 4);
+    cluster.run_until(30_000, "it counts as dead", |c| all_see(c, State::Dead));
+    cluster.run_for(10_000);
+    cluster.cut_off([]);
+    cluster.run_until(60_000, "it counts as left", |c| all_see(c, State::Left));
 }

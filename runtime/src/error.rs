@@ -445,7 +445,6 @@ impl Error {
             | Error::Halted { .. }
             | Error::Refused(
                 Refusal::Unknown
-                | Refusal::Stopping
                 | Refusal::StillVotes { .. }
                 | Refusal::OnlyBridge
                 | Refusal::Transfer(TransferRefused::TimedOut | TransferRefused::Deposed)

@@ -132,6 +132,13 @@ impl HealthCheckResult {
                  copy its node.pem over the old one, without a restart"
             )
         }));
+        if view.has_left {
+            // What it knows of the others is out of date.
+            let node = status.me.node;
+            problems = vec![format!(
+                "{node} has left the cluster: stop it, or call `join_cluster`"
+            )];
+        }
         let mut by_state: BTreeMap<State, Vec<NodeId>> = BTreeMap::new();
         for member in members.iter() {
             by_state.entry(member.state).or_default().push(member.node);

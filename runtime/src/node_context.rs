@@ -322,8 +322,8 @@ impl<S: Runtime> NodeContext<S> {
         self.inbox.close();
     }
 
-    /// Waits until the view shows the effect of the entry `index`, or the node stops. A node that
-    /// is cut off does not get the entry, so this waits for at most `control.proposal_timeout`.
+    /// Waits until the view shows the effect of the entry `index`, or the node stops or leaves. One
+    /// that is cut off does not get the entry, so this waits at most `control.proposal_timeout`.
     pub(crate) async fn until_applied(&self, index: LogIndex) {
         let applied = self.tasks.until_stopped(self.published.applied(index));
         let _late = self.runtime.within(self.proposal_timeout, applied).await;

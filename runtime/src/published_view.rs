@@ -26,7 +26,7 @@ pub(crate) struct Published {
     view: RwLock<Option<Arc<PublishedView>>>,
     /// Notified when the view says something new about roles, and when the node stops.
     pub(crate) roles_changed: Event,
-    /// Notified when the view has a later applied entry.
+    /// Notified when the view has a later applied entry, or the node has left.
     applied_changed: Event,
     /// Notified when the node is a member again after a leave.
     pub(crate) rejoined: Event,
@@ -50,6 +50,7 @@ impl Published {
         let has_other_roles = before.is_none_or(|before| before.has_other_roles(&view));
         let has_applied = before.is_none_or(|it| it.status.applied != view.status.applied);
         let has_rejoined = before.is_some_and(|it| it.has_left && !view.has_left);
+        let has_left = view.has_left;
         *published = Some(Arc::new(view));
         drop(published);
         if has_rejoined {
@@ -58,16 +59,19 @@ impl Published {
         if has_other_roles {
             self.roles_changed.notify(usize::MAX);
         }
-        if has_applied {
+        if has_applied || has_left {
             self.applied_changed.notify(usize::MAX);
         }
     }
 
-    /// Completes when the view shows the effect of the entry `index`.
+    /// Completes when the view shows the effect of the entry `index`, or that the node has left.
     pub(crate) async fn applied(&self, index: LogIndex) {
         loop {
             let changed = self.applied_changed.listen();
-            if self.view().is_some_and(|view| view.status.applied >= index) {
+            if self
+                .view()
+                .is_some_and(|it| it.status.applied >= index || it.has_left)
+            {
                 return;
             }
             changed.await;

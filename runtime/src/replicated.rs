@@ -28,7 +28,7 @@ use futures_lite::future::or;
 use quorate_core::control::{Guard, outside_client};
 use quorate_core::id::{ClientId, Epoch, LogIndex, MachineName, RequestId, RoleName};
 use quorate_core::node::Refusal;
-use quorate_core::raft::SNAPSHOT_BYTES_MAX;
+use quorate_core::raft::{SNAPSHOT_BYTES_MAX, Unconfirmed};
 use quorate_core::replicated::{
     PART_HEAD, Replica, ReplicaError, StateMachine, push_part, read_state,
 };
@@ -221,6 +221,12 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         };
         let _reading = match self.limited(turn).await {
             Err(Error::Stopped) => return Err(self.manager.stop_reason()),
+            // Unlike a command, a read leaves nothing in doubt.
+            Err(Error::Refused(Refusal::Unknown)) => {
+                let leader = context.published.view().and_then(|it| it.status.leader);
+                let why = Unconfirmed::Late;
+                return Err(Refusal::NotConfirmed { leader, why }.into());
+            }
             turn => turn?,
         };
         self.read_local(read)
@@ -296,26 +302,28 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         let context = self.manager.context()?;
         let timeout = self.timeout.unwrap_or(context.proposal_timeout);
         let caller = Caller::new(waiter, context.runtime.now(), timeout);
-        if let Some(request) = request {
-            let slot = self.slot.clone();
-            let call = Call::Numbered {
-                slot,
-                request,
-                guard,
-                data,
-                caller,
-            };
-            let sent = context.mailbox.send(DriverEvent::Machine(call)).await;
-            sent.map_err(|_| self.manager.stop_reason())?;
-        } else {
-            let batch_max = context.transport.part_bytes(COMMANDS_MAX);
-            let conditions = Conditions { request, guard };
-            let added = self.slot.add_command(&conditions, &data, caller, batch_max);
-            if yield_on_error::<S, _, _>(added).await? {
-                self.slot.announce(context);
+        let replied = async {
+            if let Some(request) = request {
+                let slot = self.slot.clone();
+                let call = Call::Numbered {
+                    slot,
+                    request,
+                    guard,
+                    data,
+                    caller,
+                };
+                let sent = context.mailbox.send(DriverEvent::Machine(call)).await;
+                sent.map_err(|_| self.manager.stop_reason())?;
+            } else {
+                let batch_max = context.transport.part_bytes(COMMANDS_MAX);
+                let conditions = Conditions { request, guard };
+                let added = self.slot.add_command(&conditions, &data, caller, batch_max);
+                if yield_on_error::<S, _, _>(added).await? {
+                    self.slot.announce(context);
+                }
             }
-        }
-        let replied = async { reply.await.map_err(|_| self.manager.stop_reason())? };
+            reply.await.map_err(|_| self.manager.stop_reason())?
+        };
         let reply: Reply = self.limited(replied).await?;
         reply.decode()
     }

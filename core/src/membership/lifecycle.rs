@@ -2,7 +2,7 @@
 //! and back again.
 //!
 //! Invariants: I1 nothing is sent while waiting. I2 every join and every leave is answered exactly
-//! once. I3 a node that leaves suspects nobody; once gone it sends only answers to probes.
+//! once. I3 a node that leaves suspects nobody; once gone it only answers probes and syncs.
 
 use alloc::vec::Vec;
 use core::mem;
@@ -30,6 +30,11 @@ pub(super) enum Lifecycle {
 }
 
 impl Membership {
+    /// Whether this node has announced its leave, and has not joined again.
+    pub(crate) fn has_left(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Leaving | Lifecycle::Gone)
+    }
+
     /// The boot record is durable.
     pub(super) fn on_started(&mut self) {
         self.was_started = true;

@@ -541,8 +541,11 @@ impl Membership {
             self.on_message(now, from, message);
             self.on_contact(now, from);
         } else if let Message::Ping(ping) = message {
-            // A node that is leaving or gone answers probes with its state, and ignores the rest.
+            // A node that is leaving or gone answers only with its own state.
             self.send_ack(from, ping.probe, self.own_update());
+        } else if let Message::Sync(_) = message {
+            // A peer that has missed the leave takes this node for dead, and sends it no probes.
+            self.send_gossip(from, self.own_update());
         }
     }
 

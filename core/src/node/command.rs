@@ -278,9 +278,10 @@ pub enum Refusal {
         /// Why it is not.
         why: Unconfirmed,
     },
-    /// The node is leaving or stopped.
-    #[error("the node is leaving or stopped")]
-    Stopping,
+    /// The node has left, so its log and its members may never be current. The command has no
+    /// effect.
+    #[error("this node has left the cluster: use another node, or call `join_cluster`")]
+    Left,
     /// A command of the same kind is still pending.
     #[error("an earlier command of this kind is still pending")]
     Pending,

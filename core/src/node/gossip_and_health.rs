@@ -57,6 +57,8 @@ impl Node {
         match output {
             Output::Publish(list) => self.publish(UNREACHABLE_KEY, list, next),
             Output::PublishLinks(links) => self.publish(LINKS_KEY, links, next),
+            // A node that has left learns of no deaths, so it would dial the dead for ever.
+            Output::Dial(_) | Output::DialThrough { .. } if self.membership.has_left() => {}
             Output::Dial(address) => next.push(Work::Links(links::Input::Dial { address })),
             Output::DialThrough { relay, node } => {
                 // The other end may have connected meanwhile.

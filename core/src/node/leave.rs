@@ -15,12 +15,12 @@
 use alloc::vec::Vec;
 
 use super::dispatch::Work;
-use super::{Node, Refusal};
+use super::{Command, Node, Refusal};
 use crate::id::{NodeId, Ticket};
 use crate::membership::State;
 use crate::quorum::majority;
 use crate::time::{Deadline, Time, Wake};
-use crate::{gossip, membership, placement, raft};
+use crate::{control, gossip, membership, placement, raft};
 
 /// A leave that is not answered yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -55,6 +55,21 @@ impl Node {
         }
     }
 
+    /// Whether a command's answer depends on this node's members or log, which stop following the
+    /// cluster with a leave. The leader answers other proposals, such as the release of a role.
+    pub(super) fn needs_membership(&self, command: &Command) -> bool {
+        let needs_log = matches!(
+            command,
+            Command::ReadLatest { .. }
+                | Command::ConfirmRead
+                | Command::Propose {
+                    command: control::Command::Machine(_),
+                    ..
+                }
+        );
+        matches!(command, Command::AddNode { .. }) || needs_log && !self.raft.is_only_voter()
+    }
+
     /// When a leave continues or times out.
     pub(super) fn leave_deadline(&self) -> Option<Deadline> {
         let leave = self.leaving.filter(|leave| !leave.is_announced)?;
@@ -86,6 +101,7 @@ impl Node {
             self.leaving = Some(leave);
             self.dispatch(Work::Gossip(gossip::Input::Leaving));
             self.dispatch(Work::Membership(membership::Input::Leave));
+            self.dispatch(Work::Placement(placement::Input::Changed));
         } else if end <= self.now {
             self.leaving = None;
             self.set_leaving(false);

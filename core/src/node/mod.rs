@@ -522,14 +522,16 @@ impl Node {
     fn on_command(&mut self, ticket: Ticket, command: Command) {
         let now = self.now;
         let answer = match command {
+            _ if self.membership.has_left() && self.needs_membership(&command) => {
+                Err(Refusal::Left)
+            }
             Command::Join { seeds } if self.joining.is_none() => {
                 self.joining = Some(ticket);
                 self.seeds.clone_from(&seeds);
                 // After a leave it sends again.
                 self.dispatch(Work::Gossip(gossip::Input::Started));
-                self.cancel_leave();
-                let join = membership::Input::Join { seeds };
-                return self.dispatch(Work::Membership(join));
+                self.dispatch(Work::Membership(membership::Input::Join { seeds }));
+                return self.cancel_leave();
             }
             Command::Leave if self.leaving.is_none() => {
                 return self.on_leave(ticket);

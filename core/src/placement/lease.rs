@@ -63,7 +63,9 @@ impl Lease {
     }
 
     pub(super) fn review(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
-        let (me, state, holds_any) = (cluster.me, cluster.state, cluster.holds_any_role());
+        let (me, state) = (cluster.me, cluster.state);
+        // A node that has left does not get the entries that move its roles.
+        let holds_any = cluster.holds_any_role() && !cluster.membership.has_left();
         if !holds_any {
             // A pending read is still answered.
             self.confirmed = None;

@@ -170,7 +170,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// leader first transfers leadership. A voter is replaced by another node, or else the cluster
     /// continues with one voter fewer. This usually takes less than a second. Afterwards the node
     /// still runs but is not a member, and routes by what it knew when it left: call
-    /// [`shutdown`](Self::shutdown). If it joins again, it may become a voter again.
+    /// [`shutdown`](Self::shutdown). If it joins again, it may become a voter again. Until then it
+    /// holds no role, and calls that need the current log or members, such as `apply`, fail with
+    /// `Refusal::Left`.
     ///
     /// If the cluster has sessions and placement is not paused, the node first drains and hands
     /// them over. It goes on after `membership.leave_timeout`, or when all other nodes drain, too.
@@ -257,8 +259,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
     /// Waits until this node has applied all that was committed before the call.
     pub(super) async fn catch_up(&self) -> Result<(), Error> {
-        if self.ask(Command::ConfirmRead).await.is_ok() {
-            return Ok(());
+        let confirmed = self.ask(Command::ConfirmRead).await;
+        if let Ok(_) | Err(Error::Refused(Refusal::Left)) = confirmed {
+            return confirmed.map(drop);
         }
         // Unlike a read, a proposal waits for a leader, and needs no feature level.
         let Applied { index, outcome } = self.propose(control::Command::Barrier).await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_core::control::{self, PlacementCommand, RestartEnd, RestartSchedule};
 use quorate_core::id::{LogIndex, NodeId, Peer};
 use quorate_core::membership::Member;
+use quorate_core::node::Refusal;
 use quorate_core::raft::Role;
 
 use super::ClusterNetworkManager;
@@ -54,14 +55,19 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error::NotDrained`] reports what was left when `timeout` expired; the node keeps draining.
     /// It is also the result of a drain that was ended meanwhile. [`Error::NoDecision`] without a
-    /// quorum. [`Error::Stopped`] or [`Error::Halted`] when the node ends first.
+    /// quorum. [`Error::Stopped`] or [`Error::Halted`] when the node ends first. `Refusal::Left`
+    /// after [`leave`](Self::leave).
     pub async fn drain(&self, timeout: Duration) -> Result<(), Error> {
         let end = self.now() + timeout;
         let mut events = self.subscribe_to_events();
         let (runtime, serving) = (&self.inner.runtime, self.inner.inbox.serving());
         let decided = async {
             // During `start`, this waits until the boot is known.
-            let peer = self.view().await?.status.me;
+            let view = self.view().await?;
+            if view.has_left {
+                return Err(Refusal::Left.into());
+            }
+            let peer = view.status.me;
             let drain = PlacementCommand::Drain { peer };
             self.decide(control::Command::Placement(drain)).await
         };

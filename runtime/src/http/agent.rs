@@ -10,7 +10,7 @@ use crate::published_view::PublishedView;
 
 /// Returns the agent-check line for a view.
 pub(super) fn line(now: Time, view: Option<&PublishedView>, state_problems: &[String]) -> String {
-    let drains = fresh(now, view).is_ok_and(|it| it.is_leaving || it.is_draining);
+    let drains = fresh(now, view).is_ok_and(|it| it.is_leaving || it.is_draining && !it.has_left);
     let state = match drains {
         true => require_states(state_problems).map(|()| "drain"),
         false => readiness(now, view, state_problems).map(|_| "up ready 100%"),

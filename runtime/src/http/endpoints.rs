@@ -508,6 +508,9 @@ fn follows(view: &PublishedView, host: &Host, max_lag: u64) -> Check {
     if let Some(waiting) = &status.waiting {
         return Err(format!("{} {waiting}", status.me.node));
     }
+    if view.has_left {
+        return Err("it has left the cluster".to_owned());
+    }
     if !status.has_quorum {
         return Err("it reaches no leader, so its data may be stale".to_owned());
     }
@@ -690,7 +693,9 @@ mod tests {
         for (now, problems) in [(late, &[][..]), (Time::ZERO, &halted)] {
             assert!(super::super::agent::line(now, Some(&view), problems).starts_with("down"));
         }
-        view.is_draining = false;
+        view.has_left = true;
+        assert!(line(&view).starts_with("down"));
+        (view.is_draining, view.has_left) = (false, false);
         view.status.voters = quorate_core::voters::Voters::default();
         assert!(line(&view).starts_with("down #n1 has not joined"));
     }

@@ -501,7 +501,10 @@ impl<S: Runtime> Requests<S> {
             if forgotten == FORGOTTEN_MAX || unanswered == UNANSWERED_MAX {
                 return Err(error);
             }
-            let is_not_served = matches!(error, Error::NotServed { .. });
+            let is_not_served = matches!(
+                error,
+                Error::NotServed { .. } | Error::Refused(Refusal::Left)
+            );
             let is_busy = matches!(
                 error,
                 Error::Refused(Refusal::Busy) | Error::PeerBusy { .. }

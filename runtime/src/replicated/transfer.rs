@@ -417,6 +417,9 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Result<(), Error> {
+    if context.published.view().is_some_and(|it| it.has_left) {
+        return Ok(());
+    }
     let mut slots = context.machines.all();
     let is_here = |it: &Slot| !it.is_missing.load(Ordering::Relaxed);
     slots.retain(|it| it.is_on_disk.load(Ordering::Relaxed) && is_here(it));

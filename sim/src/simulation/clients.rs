@@ -124,7 +124,7 @@ impl Simulation {
                 self.marks.hit(Mark::ProposalRejected);
                 AttemptOutcome::Again
             }
-            Err(Refusal::Unknown | Refusal::Stopping | Refusal::Pending) => AttemptOutcome::Again,
+            Err(Refusal::Unknown | Refusal::Left | Refusal::Pending) => AttemptOutcome::Again,
             Ok(_) | Err(_) => {
                 let id = self.hosts[host].id;
                 let what = format!("{id} gave {client_id} an answer that fits no write");

@@ -146,7 +146,7 @@ impl Simulation {
                 });
                 leader.and_then(|leader| self.index_of(leader))
             }
-            Err(Refusal::Stopping | Refusal::Pending) => None,
+            Err(Refusal::Left | Refusal::Pending) => None,
             Ok(_) | Err(_) => {
                 let what = format!("{} gave a read {answer:?}", self.hosts[host].id);
                 self.verify("reads_are_linearizable", Err(what));

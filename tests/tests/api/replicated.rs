@@ -2288,19 +2288,72 @@ async fn other_tasks_run_while_a_restarted_node_replays_its_log() {
 }
 
 #[tokio::test]
-async fn calls_without_a_timeout_end_on_a_node_that_has_left() {
+async fn node_that_has_left_refuses_commands_and_reads_until_it_joins_again() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
     let [one, two, _] = three_unjoined(&cluster).await;
     let seeds = Vec::from_iter(one.local_addr());
-    two.join_cluster(seeds).await.expect("it joins");
+    two.join_cluster(seeds.clone()).await.expect("it joins");
     let _at_leader = one.replicated::<Counter>("counter").await.expect("it runs");
     let state = two.replicated::<Counter>("counter").await.expect("it runs");
     let state = state.within(Duration::MAX);
     assert_eq!(state.apply(1).await, Ok(1));
     two.leave().await.expect("it leaves");
     let calls = async { tokio::join!(state.apply(1), state.read(|_| ())) };
-    let _either_outcome = with_timeout(&runtime, "the answers", calls).await;
+    let (applied, read) = with_timeout(&runtime, "the answers", calls).await;
+    let added = two.add_node(NodeId(1), seeds[0]).await;
+    let drained = two.drain(TIMEOUT).await;
+    let left = Error::Refused(Refusal::Left);
+    for error in [applied.err(), read.err(), added.err(), drained.err()] {
+        assert_eq!(error.as_ref(), Some(&left));
+    }
+    assert!(!left.may_have_happened());
+    let problems = two.health_check().await.problems;
+    assert!(matches!(&problems[..], [it] if it.contains("has left")));
+
+    two.join_cluster(seeds).await.expect("it joins");
+    assert_eq!(
+        with_timeout(&runtime, "a reply", state.apply(1)).await,
+        Ok(2)
+    );
+}
+
+#[tokio::test]
+async fn calls_without_a_timeout_end_on_a_removed_node() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let [one, two, _] = three_unjoined(&cluster).await;
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    let state = two.replicated::<Counter>("counter").await.expect("it runs");
+    let state = state.within(Duration::MAX);
+    leader(&two).await;
+    two.remove_node(NodeId(2)).await.expect("a quorum");
+    let calls = async { tokio::join!(state.apply(1), state.read(|_| ())) };
+    let (applied, read) = with_timeout(&runtime, "the answers", calls).await;
+    assert!(applied.is_err_and(|it| it.may_have_happened()));
+    assert!(read.is_err_and(|it| !it.may_have_happened()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_has_left_waits_neither_for_entries_nor_for_former_members() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let one = cluster.started::<TokioRuntime>(1, 1).await;
+    let builder = cluster.node::<TokioRuntime>(2, 1);
+    let builder = builder.configure(|config| config.control.proposal_timeout = 2 * TIMEOUT);
+    let two = builder.build().await.expect("a node");
+    two.start().await.expect("it starts");
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    let (_at_leader, state) = (open_large(&one).await, open_large(&two).await);
+    assert_eq!(state.apply(()).await, Ok(1));
+    two.leave().await.expect("it leaves");
+    let ended = with_timeout(&runtime, "the answer", two.end_drain()).await;
+    assert_eq!(ended, Ok(()));
+    one.shutdown().await;
+    let again = with_timeout(&runtime, "the second leave", two.leave()).await;
+    assert_eq!(again, Ok(()));
 }
 
 #[test]
