@@ -401,7 +401,19 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     fn running(&self) -> Result<&Running<S>, Error> {
-        self.inner.running.get().ok_or(Error::NotStarted)
+        let error = || match self.has_stopped() {
+            true => Error::Stopped,
+            false => Error::NotStarted,
+        };
+        self.inner.running.get().ok_or_else(error)
+    }
+
+    /// Whether the node has halted or was shut down, also during its start.
+    fn has_stopped(&self) -> bool {
+        match self.inner.running.get() {
+            Some(running) => running.context.mailbox.is_closed(),
+            None => self.inner.is_stopped.load(Ordering::Relaxed),
+        }
     }
 
     /// Why the node is stopped or has halted.

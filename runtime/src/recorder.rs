@@ -1,8 +1,8 @@
 //! The flight recorder: each boot of a node in a recording file of its own, to be replayed offline.
 //!
 //! The driver writes each event and a fingerprint of the node's resulting actions into a buffer;
-//! once a round the buffer goes to a task that writes what has gathered to the file, a few dozen
-//! times a second at most.
+//! once a round the buffer goes to a task that writes what has gathered to the file, every 20 ms
+//! or as soon as that is 1 MiB.
 //!
 //! * I1: a recorder never slows or stops its node. If it falls behind or reaches a limit, the
 //!   recording ends there, with the reason in the file and a warning in the log.
@@ -102,6 +102,15 @@ impl Gathered {
         self.bytes.extend_from_slice(&batch.bytes);
         self.cuts.push((self.bytes.len(), batch.next));
         self.end = batch.end;
+    }
+
+    /// Adds the batches that wait, until they are enough for one write.
+    fn fill(&mut self, queue: &Receiver<Batch>) {
+        while !self.is_enough()
+            && let Ok(batch) = queue.try_recv()
+        {
+            self.add(batch);
+        }
     }
 
     fn is_enough(&self) -> bool {
@@ -275,13 +284,10 @@ async fn write<S: Runtime>(
     while let Ok(first) = queue.recv().await {
         let mut gathered = Gathered::default();
         gathered.add(first);
+        gathered.fill(&queue);
         if !gathered.is_enough() {
             runtime.sleep(GATHER).await;
-        }
-        while !gathered.is_enough()
-            && let Ok(more) = queue.try_recv()
-        {
-            gathered.add(more);
+            gathered.fill(&queue);
         }
         let len = gathered.bytes.len();
         let work = move || {

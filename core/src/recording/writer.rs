@@ -61,7 +61,7 @@ const CHECK_AT: usize = 8;
 pub enum End {
     /// The node was stopped.
     Stopped,
-    /// The node halted: its disk failed, or its build does not know the feature level in force.
+    /// The node halted: its disk failed, a task panicked, or its build lacks the feature level.
     Halted,
     /// The recording has reached its greatest length, or its disk is almost full; the node ran on.
     Full,

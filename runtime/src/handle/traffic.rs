@@ -343,10 +343,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(())
     }
 
-    fn has_stopped(&self) -> bool {
-        self.context().is_ok_and(|it| it.mailbox.is_closed())
-    }
-
     /// Replaces an error that invites a retry, if the node has stopped and no retry can succeed.
     fn stop_reason_or(&self, error: Error) -> Error {
         match self.has_stopped() {
@@ -378,7 +374,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             Some(peer) => Ok(peer),
             None if context.mailbox.is_closed() => Err(self.stop_reason()),
             // Boxed, or the future of each request would be as large as that of a dial.
-            None => Box::pin(reach(context, target, address)).await,
+            None => {
+                let reached =
+                    Box::pin(context.tasks.until_stopped(reach(context, target, address)));
+                reached.await.ok_or_else(|| self.stop_reason())?
+            }
         }
     }
 }

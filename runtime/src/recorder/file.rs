@@ -1,8 +1,9 @@
 //! The file of one recording, and the files beside it.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_core::id::NodeId;
 use quorate_core::node::Problem;
@@ -22,7 +23,7 @@ pub struct Recording {
     /// of wrapping around, because a replay needs its beginning.
     pub bytes_max: u64,
     /// How many recordings to keep, 1 to 1000, including the current one. The oldest are deleted at
-    /// a start.
+    /// a start. With 3 or more, a restart loop spares the last one that covers a minute.
     pub recordings_max: u32,
 }
 
@@ -70,6 +71,8 @@ pub(super) struct Gathered {
 const SUFFIX: &str = ".recording";
 /// Kept free for the frame that says why a recording ends.
 const END_BYTES: u64 = 64;
+/// A recording that covers less time may be part of a restart loop.
+const LONG_BOOT: Duration = Duration::from_secs(60);
 
 /// A recording being written.
 #[derive(Debug)]
@@ -249,20 +252,33 @@ fn make_room(recording: &Recording, node: NodeId) -> io::Result<u64> {
         .saturating_add(1);
     let mut kept = Vec::new();
     for recorded in recorded_boots {
-        let len = std::fs::metadata(&recorded.path)?.len();
-        kept.push((recorded.path, len));
+        let metadata = std::fs::metadata(&recorded.path)?;
+        kept.push((recorded.path, metadata));
     }
-    let mut total: u64 = kept.iter().map(|(_, len)| len).sum();
+    // The last long boot shows what began a restart loop, so only the newest one outlasts it.
+    if let Some(long) = kept.iter().rposition(|(_, it)| span(it) >= Some(LONG_BOOT))
+        && let [older @ .., _newest] = &mut kept[long..]
+        && !older.is_empty()
+    {
+        older.rotate_left(1);
+    }
+    let mut total: u64 = kept.iter().map(|(_, it)| it.len()).sum();
     let recordings_max = u64::from(recording.recordings_max);
     let bytes_max = recording.bytes_max.saturating_mul(recordings_max - 1);
     let mut count = kept.len() as u64;
-    for (path, len) in kept {
+    for (path, metadata) in kept {
         if count < recordings_max && total <= bytes_max {
             break;
         }
         std::fs::remove_file(path)?;
-        total -= len;
+        total -= metadata.len();
         count -= 1;
     }
     Ok(number)
+}
+
+/// The time from a file's creation to its last write, if the file system knows both.
+fn span(file: &Metadata) -> Option<Duration> {
+    let created = file.created().ok()?;
+    file.modified().ok()?.duration_since(created).ok()
 }

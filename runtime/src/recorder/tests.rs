@@ -123,6 +123,22 @@ fn new_recording_deletes_only_the_oldest_recordings_of_its_node() {
     assert!(directory.join("n1-notes.txt").exists());
 }
 
+#[test]
+fn restart_loop_spares_the_last_long_recording() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let recording = in_directory(directory.path(), 3);
+    for seconds in [3600, 3600, 1, 1, 1, 1] {
+        let begun = RecordingFile::begin(&recording, &start(1), None).expect("begun");
+        let file = std::fs::OpenOptions::new().write(true).open(begun.path());
+        let end = SystemTime::now() + Duration::from_secs(seconds);
+        file.and_then(|it| it.set_modified(end)).expect("its own");
+    }
+    let created = directory.path().metadata().and_then(|it| it.created());
+    let kept = [if created.is_ok() { 2 } else { 4 }, 5, 6];
+    let kept = kept.map(|it| format!("n1-{it:06}.recording"));
+    assert_eq!(names(directory.path()), kept);
+}
+
 #[cfg(unix)]
 #[test]
 fn recordings_are_for_their_owner_alone() {

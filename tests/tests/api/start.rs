@@ -6,9 +6,11 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, poll_once};
+use quorate_runtime::core::recording::{End, Tail};
+use quorate_runtime::{Recording, recordings, replay_file};
 use quorate_tests::cluster::{CLUSTER, TestCluster, event, leader, wait_for_status, with_timeout};
 use quorate_tests::pki::Authority;
 use quorate_tokio::control::Command;
@@ -285,7 +287,9 @@ fn node_does_not_run_when_it_is_stopped_while_it_starts() {
         let event = poll_once(node.subscribe_to_events().next()).await;
         let message = poll_once(node.messages().next()).await;
         assert!(matches!((event, message), (Some(None), Some(None))));
-        assert_eq!(node.status().await, Err(Error::NotStarted));
+        assert_eq!(node.status().await, Err(Error::Stopped));
+        let sent = node.try_send_message(NodeId(1), "?", MessagePriority::Normal);
+        assert_eq!(sent, Err(Error::Stopped));
     });
 }
 
@@ -603,6 +607,28 @@ async fn failed_disk_halts_the_node_for_good() {
     disk.is_broken.store(false, Ordering::SeqCst);
     assert!(matches!(node.status().await, Err(Error::Halted { .. })));
     node.shutdown().await;
+}
+
+/// The host may exit as soon as it learns of the halt.
+#[tokio::test]
+async fn recording_is_complete_when_the_halt_is_reported() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (test_cluster, disk) = (TestCluster::new(directory.path()), FaultyDisk::default());
+    let builder = test_cluster.node(1, 1).disk(Box::new(disk.clone()));
+    let builder = builder.record(Recording::new(directory.path()));
+    let node: ClusterNetworkManager = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    leader(&node).await;
+    let began = Instant::now();
+    disk.is_broken.store(true, Ordering::SeqCst);
+    let proposed = node.propose(Command::Barrier).await;
+    assert!(matches!(proposed, Err(Error::Halted { .. })));
+    // On a slow disk, the node stops waiting for the recorder after this time.
+    if began.elapsed() < Duration::from_millis(200) {
+        let files = recordings(directory.path()).expect("readable");
+        let replayed = replay_file(&files[0], |_, _, _, _| {}).expect("a recording");
+        assert_eq!(replayed.tail, Tail::Ended(End::Halted));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

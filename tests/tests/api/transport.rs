@@ -738,7 +738,8 @@ async fn stopped_node_says_so_to_every_sender() {
     let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
     let class = MessagePriority::Normal;
     assert_eq!(pair.send(class, text(1)).await, Ok(()));
-    pair.a.shutdown().await;
+    let (waiting, ()) = tokio::join!(pair.a.send(NodeId(9), "?"), pair.a.shutdown());
+    assert_eq!(waiting, Err(Error::Stopped));
     for target in [A, B] {
         let errors = [
             pair.a.send(target, "?").await.err(),
