@@ -255,6 +255,8 @@ fn keep_busy(plan: &mut Plan, permille: u16) {
     let far = random.within(1..=plan.nodes);
     let others = (1..=plan.nodes).filter(|node| *node != far);
     add_latency(plan, far, others.map(Who::Node).collect(), random);
+    let piggyback = ms(pick(&[0, 2, 2, 10, 50], random));
+    plan.set("raft.commit_piggyback", piggyback, None);
 }
 
 /// Makes the links between a node and `others` slow for the whole run.
