@@ -55,6 +55,7 @@ pub mod marks;
 pub mod meter;
 pub mod mutants;
 pub mod network;
+mod panics;
 mod parallel;
 pub mod plan;
 pub mod record;

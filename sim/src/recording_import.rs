@@ -68,6 +68,9 @@ pub struct RecordedBoot {
     /// How it ends.
     #[serde(serialize_with = "tail_as_text")]
     pub tail: Tail,
+    /// The step at which the replayed node panics, if it does. The record ends before that step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub panic: Option<String>,
     /// Where it lies on the common time line.
     #[serde(flatten)]
     pub place: Alignment,

@@ -29,7 +29,7 @@ pub struct SoakConfig {
     pub mutant: Option<String>,
     /// The only attack that hostile peers try.
     pub attack: Option<String>,
-    /// Stop after this many violations.
+    /// Stop after this many violations; 0 counts as 1.
     pub failures_max: usize,
 }
 
@@ -108,9 +108,9 @@ impl SoakSummary {
     }
 }
 
-/// Runs the seeds.
+/// Runs the seeds, and calls `progress` after each. It sees the failures in the order found.
 #[must_use]
-pub fn soak(config: &SoakConfig, progress: impl Fn(&SoakSummary) + Sync) -> SoakSummary {
+pub fn soak(config: &SoakConfig, mut progress: impl FnMut(&SoakSummary) + Send) -> SoakSummary {
     let begun = Instant::now();
     let is_in_time = || config.time_limit.is_none_or(|it| begun.elapsed() < it);
     let numbers = (0..config.seeds.unwrap_or(u64::MAX)).take_while(|_| is_in_time());
@@ -126,7 +126,7 @@ pub fn soak(config: &SoakConfig, progress: impl Fn(&SoakSummary) + Sync) -> Soak
         summary.add(plan, report);
         summary.wall_ns = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
         progress(&summary);
-        summary.failures.len() < config.failures_max
+        summary.failures.len() < config.failures_max.max(1)
     });
     summary.failures.sort_by_key(|(plan, _)| plan.seed);
     summary

@@ -57,6 +57,23 @@ fn list_run_and_soak_can_print_json() {
 }
 
 #[test]
+fn json_is_not_ok_if_the_fingerprint_differs() {
+    let output = sim(&["replay", "quiet", "--quiet", "--json", "--expect", "00"]);
+    let value: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_eq!(
+        (output.status.code(), &value["ok"]),
+        (Some(3), &false.into())
+    );
+}
+
+#[test]
+fn soak_that_tolerates_no_failure_runs_all_its_seeds() {
+    let output = sim(&["soak", "--seeds", "2", "--failures", "0", "-j1", "--json"]);
+    let value: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_eq!(value["runs"], 2);
+}
+
+#[test]
 fn soak_that_misses_required_marks_fails_also_in_json() {
     let output = sim(&["soak", "--seeds", "1", "--marks", "all", "--json"]);
     assert_eq!(output.status.code(), Some(1));

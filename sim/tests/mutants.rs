@@ -6,6 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Read;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_sim::checkers::Violation;
@@ -212,4 +215,35 @@ fn control_state_that_differs_after_a_restart_from_a_snapshot_is_caught() {
 fn turning_nacks_off_hides_no_bug() {
     let text = "config membership.lifeguard.nacks false\nat 2s cut n1 <-> n2\nend at 20s";
     assert_caught("relay-never-answers", "relay_answers", text);
+}
+
+#[test]
+fn soak_saves_a_failure_at_once_and_reports_one_that_it_cannot_save() {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("interrupted");
+    let _nothing_there = fs::remove_dir_all(&directory);
+    fs::create_dir_all(&directory).expect("a directory");
+    let (failures, program) = (directory.join("failures"), env!("CARGO_BIN_EXE_sim"));
+    let soak = |limit| {
+        let mut soak = Command::new(program);
+        soak.args([
+            "soak",
+            "-j1",
+            "--mutant",
+            "answers-twice",
+            "--failures",
+            limit,
+        ]);
+        soak.current_dir(&directory).stdout(Stdio::piped());
+        soak.stderr(Stdio::piped()).spawn().expect("it starts")
+    };
+    // This soak reports its progress after 100 of 1000 seeds.
+    let mut long = soak("1000");
+    let progress = long.stderr.as_mut().expect("piped").read_exact(&mut [0]);
+    progress.and(long.kill()).and(long.wait()).expect("it ran");
+    fs::remove_dir_all(&failures).expect("it has saved plans");
+
+    fs::write(&failures, "").expect("a file in place of the directory");
+    let ended = soak("1").wait_with_output().expect("it ends");
+    assert_eq!(ended.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("VIOLATION"));
 }

@@ -248,8 +248,16 @@ impl Replay {
         let (report, record) = des::record(plan);
         let second = des::run(plan, Options::default()).fingerprint;
         let events = self.lines(&record, json)?;
+        let expected = [
+            ("a second run", Some(&second)),
+            ("the plan file", plan.fingerprint.as_ref()),
+            ("--expect", self.expect.as_ref()),
+        ];
+        let differs = |it: &String| *it != report.fingerprint;
+        let differing = expected.into_iter().find(|it| it.1.is_some_and(differs));
         if json {
             let mut object = as_json(&report);
+            object["ok"] = (report.is_ok() && differing.is_none()).into();
             object["second_fingerprint"] = second.as_str().into();
             object["events"] = events.into();
             say(object);
@@ -257,15 +265,9 @@ impl Replay {
             events.iter().for_each(say);
             say(summary(plan, &report));
         }
-        for (name, expected) in [
-            ("a second run", Some(&second)),
-            ("the plan file", plan.fingerprint.as_ref()),
-            ("--expect", self.expect.as_ref()),
-        ] {
-            if let Some(expected) = expected.filter(|it| **it != report.fingerprint) {
-                let what = format!("nondeterminism, or other code: {name} has {expected}");
-                return Err(Failure::nondeterminism(what));
-            }
+        if let Some((name, Some(expected))) = differing {
+            let what = format!("nondeterminism, or other code: {name} has {expected}");
+            return Err(Failure::nondeterminism(what));
         }
         Ok(exit_code(report.is_ok()))
     }

@@ -5,15 +5,22 @@ use std::path::PathBuf;
 use serde_json::json;
 
 use super::debugging::Replay;
-use super::{Failure, OK, VerbResult, say};
+use super::{Failure, VerbResult, complain, exit_code, say};
 use crate::formatting;
 use crate::recording_import::{self, ImportedRecordings, RecordedBoot};
 
 pub(super) fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, Failure> {
-    recording_import::read(paths).map_err(|error| match error.is_nondeterminism() {
-        true => Failure::nondeterminism(format!("nondeterminism, or other code: {error}")),
-        false => error.into(),
-    })
+    let imported =
+        recording_import::read(paths).map_err(|error| match error.is_nondeterminism() {
+            true => Failure::nondeterminism(format!("nondeterminism, or other code: {error}")),
+            false => error.into(),
+        })?;
+    for boot in &imported.recorded_boots {
+        if let Some(panic) = &boot.panic {
+            complain(format!("{}: {panic}", boot.file.display()));
+        }
+    }
+    Ok(imported)
 }
 
 pub(super) fn replay(paths: &[PathBuf], args: &Replay, json: bool) -> VerbResult {
@@ -27,9 +34,11 @@ pub(super) fn replay(paths: &[PathBuf], args: &Replay, json: bool) -> VerbResult
     }
     let events = args.lines(&imported.record, json)?;
     let fingerprint = imported.fingerprint();
+    let unmet = args.expect.as_ref().filter(|it| **it != fingerprint);
+    let is_complete = boots.iter().all(|it| it.panic.is_none());
     if json {
         say(json!({
-            "ok": true,
+            "ok": is_complete && unmet.is_none(),
             "recordings": imported.recorded_boots,
             "unix_ns": imported.unix_ns,
             "drift_ns": imported.drift_ns,
@@ -38,23 +47,24 @@ pub(super) fn replay(paths: &[PathBuf], args: &Replay, json: bool) -> VerbResult
         }));
     } else {
         events.iter().for_each(say);
-        print_summary(&imported);
+        print_summary(&imported, is_complete);
         say(format!("fingerprint {fingerprint}"));
     }
-    match args.expect.as_ref().filter(|it| **it != fingerprint) {
+    match unmet {
         Some(expected) => {
             let what = format!("other recordings, or other code: --expect has {expected}");
             Err(Failure::nondeterminism(what))
         }
-        None => Ok(OK),
+        None => Ok(exit_code(is_complete)),
     }
 }
 
-fn print_summary(imported: &ImportedRecordings) {
+fn print_summary(imported: &ImportedRecordings, is_complete: bool) {
+    let until = if is_complete { "" } else { " until a panic" };
     let count = imported.recorded_boots.len();
     let plural = if count == 1 { "" } else { "s" };
     say(format!(
-        "{count} recording{plural} replayed; every step agrees"
+        "{count} recording{plural} replayed; every step agrees{until}"
     ));
     imported.recorded_boots.iter().map(line).for_each(say);
     if let Some(unix_ns) = imported.unix_ns {

@@ -160,6 +160,7 @@ fn run(plan: &Plan, warning: Option<String>, check: bool, quiet: bool, json: boo
     if json {
         let mut object = as_json(&report);
         if let Some(second) = &second {
+            object["ok"] = (report.is_ok() && differs.is_none()).into();
             object["second_trace"] = second.trace.as_str().into();
         }
         say(object);

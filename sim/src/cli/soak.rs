@@ -4,7 +4,6 @@
 use std::io::{IsTerminal, Write, stderr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use clap::builder::PossibleValuesParser;
@@ -12,7 +11,7 @@ use clap::{Args as Arguments, ValueEnum};
 use serde_json::json;
 
 use super::{
-    Failure, NONDETERMINISTIC, OK, VerbResult, check_mutant, complain, cores, exit_code, say,
+    NONDETERMINISTIC, OK, VIOLATED, VerbResult, check_mutant, complain, cores, exit_code, say,
 };
 use crate::marks::Mark;
 use crate::mutants;
@@ -110,18 +109,23 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
         attack: args.attack.clone(),
         failures_max: args.failures,
     };
-    let progress = Progress::new(&config, json);
-    let summary = soak::soak(&config, |summary| progress.show(summary));
+    let (mut progress, mut files) = (Progress::new(&config, json), Vec::new());
+    let summary = soak::soak(&config, |summary| {
+        // At once: a long soak may be interrupted.
+        if let Some((plan, report)) = summary.failures.get(files.len()) {
+            progress.clear();
+            files.push((plan.seed, save_failure(plan, report, args.focus, json)));
+        }
+        progress.show(summary);
+    });
     progress.clear();
+    files.sort();
+    let files = files.into_iter().filter_map(|(_, file)| file);
+    print_results(&summary, files.collect(), args.marks, json);
     if let Some(path) = &args.hashes {
         std::fs::write(path, summary.hashes())
             .map_err(|error| format!("{}: {error}", path.display()))?;
     }
-    let mut files = Vec::new();
-    for (plan, report) in &summary.failures {
-        files.extend(save_failure(plan, report, args.focus, json)?);
-    }
-    print_results(&summary, files, args.marks, json);
     Ok(exit_code(has_passed(&summary, args.marks)))
 }
 
@@ -131,17 +135,16 @@ fn has_passed(summary: &SoakSummary, marks: Option<Marks>) -> bool {
 }
 
 /// Writes the failing plan to `failures/`, and prints one line with the command that replays it.
-fn save_failure(
-    plan: &Plan,
-    report: &Report,
-    focus: Option<Area>,
-    json: bool,
-) -> Result<Option<String>, Failure> {
-    let Some(violation) = &report.violation else {
-        return Ok(None);
-    };
+fn save_failure(plan: &Plan, report: &Report, focus: Option<Area>, json: bool) -> Option<String> {
+    let violation = report.violation.as_ref()?;
     let path = format!("failures/{}-{}.plan", violation.checker, plan.seed);
-    plan.write(Path::new(&path))?;
+    if let Err(error) = plan.write(Path::new(&path)) {
+        let seed = plan.seed;
+        complain(format!(
+            "seed {seed} VIOLATION {violation}; not saved: {error}"
+        ));
+        return None;
+    }
     if !json {
         let features = match plan.mutant {
             Some(_) => " --features mutants",
@@ -155,7 +158,7 @@ fn save_failure(
             plan.seed,
         ));
     }
-    Ok(Some(path))
+    Some(path)
 }
 
 /// The git commit of the working directory, or `unknown`.
@@ -173,7 +176,7 @@ struct Progress {
     seeds: Option<u64>,
     is_silent: bool,
     is_terminal: bool,
-    drawn: Mutex<Instant>,
+    drawn: Instant,
 }
 
 impl Progress {
@@ -182,20 +185,17 @@ impl Progress {
             seeds: config.seeds,
             is_silent: json,
             is_terminal: stderr().is_terminal(),
-            drawn: Mutex::new(Instant::now()),
+            drawn: Instant::now(),
         }
     }
 
-    fn show(&self, summary: &SoakSummary) {
+    fn show(&mut self, summary: &SoakSummary) {
         if self.is_silent {
             return;
         }
         if self.is_terminal {
-            let Ok(mut drawn) = self.drawn.lock() else {
-                return;
-            };
-            if drawn.elapsed() >= REDRAW {
-                *drawn = Instant::now();
+            if self.drawn.elapsed() >= REDRAW {
+                self.drawn = Instant::now();
                 let _ = write!(
                     stderr(),
                     "\r\x1b[2K{}{}",
@@ -328,8 +328,13 @@ pub(super) fn check(check: &Check, json: bool) -> VerbResult {
         command.args(["--failures", &check.seeds.to_string()]);
         command.args(["--start", &check.start.to_string()]);
         command.args(["-j", &check.jobs.unwrap_or_else(cores).to_string()]);
-        let ended = command.output();
-        let text = ended.and_then(|_| std::fs::read_to_string(&file));
+        let text = command.output().and_then(|ended| {
+            let (status, said) = (ended.status, String::from_utf8_lossy(&ended.stderr));
+            match status.success() || status.code() == Some(VIOLATED.into()) {
+                true => std::fs::read_to_string(&file),
+                false => Err(std::io::Error::other(format!("{status}\n{said}"))),
+            }
+        });
         let _ = std::fs::remove_file(&file);
         text.map_err(|error| format!("{}: {error}", program.display()))
     };

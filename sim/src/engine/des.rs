@@ -222,17 +222,35 @@ fn run_to_end(plan: &Plan, simulation: &mut Simulation) {
 fn run_loop(plan: &Plan, simulation: &mut Simulation, mut observe: impl FnMut(&Simulation, u64)) {
     memory::prepare(plan.nodes);
     let end = plan.end.ns();
-    while let Some((at, due)) = simulation.queue.pop() {
-        if at > end || simulation.is_over() {
-            break;
+    simulation.catch_panic(|simulation| {
+        while let Some((at, due)) = simulation.queue.pop() {
+            if at > end || simulation.is_over() {
+                break;
+            }
+            observe(simulation, at);
+            simulation.evaluate_until(at);
+            simulation.now = at;
+            simulation.on_due(due);
+            simulation.note_conditions();
         }
-        observe(simulation, at);
-        simulation.evaluate_until(at);
-        simulation.now = at;
-        simulation.on_due(due);
-        simulation.note_conditions();
-    }
-    if !simulation.is_over() {
-        simulation.evaluate_until(end);
+        if !simulation.is_over() {
+            simulation.evaluate_until(end);
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn panic_ends_the_run_with_a_violation() {
+        let (plan, every) = (Plan::quiet("the test", 1, 3), Span::from_ms(1_000));
+        let report = sample_memory(&plan, every, |at, _| panic!("a bug at {} ms", at.ms()));
+        let found = report.violation.expect("a violation");
+        assert_eq!(
+            (found.checker, &*found.what),
+            ("no_panic", "a bug at 1000 ms")
+        );
     }
 }

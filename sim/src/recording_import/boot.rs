@@ -9,8 +9,8 @@ use quorate_core::time::Time;
 
 use super::clock::Alignment;
 use super::{ImportError, RecordedBoot};
-use crate::formatting;
 use crate::record::Step;
+use crate::{formatting, panics};
 
 /// A boot with all its replayed steps.
 #[derive(Clone, Debug)]
@@ -21,6 +21,7 @@ pub(super) struct ReplayedBoot {
     pub(super) unix_ns: Option<u64>,
     pub(super) steps: Vec<Step>,
     pub(super) tail: Tail,
+    panic: Option<String>,
     made_by: String,
     fingerprint: Fingerprint,
 }
@@ -38,24 +39,30 @@ impl ReplayedBoot {
         };
         let mut replay = Replay::open(&bytes).map_err(|error| broken(error, None))?;
         let mut steps = Vec::new();
-        loop {
-            let deadline = replay.node().deadline();
-            match replay.step() {
-                Ok(Some(step)) => steps.push(Step {
-                    now: step.now,
-                    event: step.event.clone(),
-                    due: deadline
-                        .filter(|_| matches!(step.event, Event::Tick))
-                        .map(|deadline| deadline.why),
-                    actions: step.actions.to_vec(),
-                }),
-                Ok(None) => break,
-                Err(error) => {
-                    let instead = describe_divergence(&replay, &error);
-                    return Err(broken(error, instead));
+        let replayed = panics::catch(|| {
+            loop {
+                let deadline = replay.node().deadline();
+                match replay.step() {
+                    Ok(Some(step)) => steps.push(Step {
+                        now: step.now,
+                        event: step.event.clone(),
+                        due: deadline
+                            .filter(|_| matches!(step.event, Event::Tick))
+                            .map(|deadline| deadline.why),
+                        actions: step.actions.to_vec(),
+                    }),
+                    Ok(None) => return Ok(()),
+                    Err(error) => {
+                        let instead = describe_divergence(&replay, &error);
+                        return Err(broken(error, instead));
+                    }
                 }
             }
-        }
+        });
+        let panic = match replayed {
+            Ok(ended) => ended.map(|()| None)?,
+            Err(message) => Some(describe_panic(&replay, &message)),
+        };
         Ok(ReplayedBoot {
             file: file.to_owned(),
             peer: replay.node().view().me(),
@@ -63,6 +70,7 @@ impl ReplayedBoot {
             unix_ns: replay.unix_ns(),
             steps,
             tail: replay.tail().unwrap_or(Tail::Cut { torn: 0 }),
+            panic,
             made_by: replay.made_by().to_string(),
             fingerprint: replay.fingerprint(),
         })
@@ -90,9 +98,19 @@ impl ReplayedBoot {
             steps: self.steps.len() as u64,
             fingerprint: self.fingerprint,
             tail: self.tail,
+            panic: self.panic.clone(),
             place,
         }
     }
+}
+
+/// Describes the step at which the replayed node panicked.
+fn describe_panic(replay: &Replay<'_>, message: &str) -> String {
+    let step = replay.last().map(|step| {
+        let event = formatting::event(step.event, None, None);
+        format!(" at step {} ({event})", step.number)
+    });
+    format!("the node panics{}: {message}", step.unwrap_or_default())
 }
 
 /// Describes the step at which a replay diverged: its event, and the actions it now produces.

@@ -3,8 +3,6 @@
 //! Hosts with odd ids persist their state on a separate disk and recover it after a crash, a few
 //! commands old. The others start empty and rebuild it from the log.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use quorate_core::control::{self, Guard, MachineCommand, MachineOperation};
 use quorate_core::id::{ClientId, LogIndex, MachineName, Ticket};
 use quorate_core::node::{Command, MachineWork};
@@ -78,8 +76,8 @@ impl Simulation {
     }
 
     pub(super) fn on_machine_work(&mut self, index: usize, work: &MachineWork) {
-        let verdict = catch_unwind(AssertUnwindSafe(|| self.do_machine_work(index, work)));
-        let panicked = |_| Err("the host's state panicked: its message stands above".to_string());
+        let verdict = crate::panics::catch(|| self.do_machine_work(index, work));
+        let panicked = |message| Err(format!("the host's state panicked: {message}"));
         self.verify("applied_once", verdict.unwrap_or_else(panicked));
     }
 

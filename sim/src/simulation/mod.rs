@@ -385,8 +385,14 @@ impl Simulation {
     /// Runs the end-of-run checks, unless the run has already failed.
     pub fn run_final_checks(&mut self) {
         if self.violation.is_none() {
-            self.check_everything();
+            self.catch_panic(Simulation::check_everything);
         }
+    }
+
+    /// Reports a panic in `work` as a violation, so that its plan is saved, shrunk and replayed.
+    pub(crate) fn catch_panic(&mut self, work: impl FnOnce(&mut Simulation)) {
+        let verdict = crate::panics::catch(|| work(self));
+        self.verify("no_panic", verdict);
     }
 
     /// Hashes the next value of every random stream. Two runs that consumed different amounts of
