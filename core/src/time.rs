@@ -153,12 +153,6 @@ pub struct Timer {
 }
 
 impl Timer {
-    /// A timer that is not armed.
-    #[must_use]
-    pub const fn stopped() -> Timer {
-        Timer { at: None }
-    }
-
     /// Arms the timer, replacing any earlier moment.
     pub fn set(&mut self, at: Time) {
         self.at = Some(at);
@@ -277,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_timer_fires_once_per_arming() {
-        let mut timer = Timer::stopped();
+        let mut timer = Timer::default();
         assert!(!timer.fire(Time(9)));
         timer.set(Time(5));
         assert!(!timer.fire(Time(4)));

@@ -3,26 +3,19 @@
 
 use serde::{Serialize, Serializer};
 
+use crate::words::words;
+
 macro_rules! marks {
     ($($(#[doc = $about:literal])+ $mark:ident => $name:literal,)+) => {
-        /// A situation.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Mark {
-            $($(#[doc = $about])+ $mark,)+
+        words! {
+            /// A situation.
+            #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+            pub enum Mark {
+                $($(#[doc = $about])+ $mark = $name,)+
+            }
         }
 
         impl Mark {
-            /// All situations.
-            pub const ALL: &[Mark] = &[$(Mark::$mark,)+];
-
-            /// Its name.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self {
-                    $(Mark::$mark => $name,)+
-                }
-            }
-
             /// What it is, in a sentence.
             #[must_use]
             pub const fn about(self) -> &'static str {

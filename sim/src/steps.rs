@@ -4,38 +4,29 @@ use quorate_core::node::Event;
 use quorate_core::wire::Message;
 use serde::{Serialize, Serializer};
 
-macro_rules! kinds {
-    ($($kind:ident => $name:literal,)+) => {
-        /// What a step was about.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Kind {
-            $(#[doc = $name] $kind,)+
-        }
+use crate::words::words;
 
-        impl Kind {
-            /// All kinds.
-            pub const ALL: &[Kind] = &[$(Kind::$kind,)+];
-
-            /// Its name.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self {
-                    $(Kind::$kind => $name,)+
-                }
-            }
-        }
-    };
-}
-
-kinds! {
-    Tick => "tick",
-    Membership => "membership message",
-    Raft => "consensus message",
-    Control => "control message",
-    Gossip => "state message",
-    Persisted => "records durable",
-    Command => "command",
-    Connection => "connection up or down",
+words! {
+    /// What a step was about.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Kind {
+        /// A timer.
+        Tick = "tick",
+        /// A message of SWIM.
+        Membership = "membership message",
+        /// A message of Raft.
+        Raft = "consensus message",
+        /// A message about the control log, such as a forwarded proposal.
+        Control = "control message",
+        /// A message of gossip.
+        Gossip = "state message",
+        /// A sync has completed or stalls.
+        Persisted = "records durable",
+        /// A command of the host.
+        Command = "command",
+        /// A connection has opened, closed or failed.
+        Connection = "connection up or down",
+    }
 }
 
 const KINDS: usize = Kind::ALL.len();

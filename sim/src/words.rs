@@ -11,6 +11,9 @@ macro_rules! words {
         }
 
         impl $name {
+            /// All values, in the order of their declaration.
+            pub const ALL: &[$name] = &[$($name::$value,)+];
+
             /// The word for this value.
             #[must_use]
             pub const fn name(self) -> &'static str {

@@ -250,8 +250,8 @@ impl Gossip {
             departed: Timers::default(),
             merkle_tree: MerkleTree::default(),
             fresh: RetransmitQueue::default(),
-            announce_timer: Timer::stopped(),
-            digest_timer: Timer::stopped(),
+            announce_timer: Timer::default(),
+            digest_timer: Timer::default(),
             asked: BTreeSet::new(),
             stats: Stats::default(),
         }

@@ -32,16 +32,8 @@ pub(crate) fn joined(peer: Peer) -> MemberEvent {
 }
 
 pub(crate) fn died(peer: Peer) -> MemberEvent {
-    let evidence = evidence();
+    let evidence = Evidence::of(NodeId(1));
     MemberEvent::Died { peer, evidence }
-}
-
-fn evidence() -> Evidence {
-    Evidence {
-        accuser: NodeId(1),
-        confirmations: Vec::new(),
-        health: 0,
-    }
 }
 
 /// The member list of a node that knows no other.

@@ -576,7 +576,7 @@ impl Raft {
             leader: None,
             last_contact: None,
             no_vote_until: None,
-            election: Timer::stopped(),
+            election: Timer::default(),
             quiet_since: now,
             expedited_by: None,
             gives_way_until: Time::ZERO,

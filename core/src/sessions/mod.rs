@@ -395,8 +395,8 @@ impl Sessions {
             copied: 0,
             changes: 0,
             moves: BTreeMap::new(),
-            move_timer: Timer::stopped(),
-            idle_scan: Timer::stopped(),
+            move_timer: Timer::default(),
+            idle_scan: Timer::default(),
             migrated: 0,
             loopback: VecDeque::new(),
         }

@@ -106,7 +106,7 @@ impl Coordinator {
             known_since: None,
             least_epoch: Epoch(0),
             is_opening: false,
-            opening: Timer::stopped(),
+            opening: Timer::default(),
             waiting: Vec::new(),
             next: 0,
             settled: 0,

@@ -155,7 +155,7 @@ impl Link {
         now: Time,
     ) -> Link {
         let config = config.into();
-        let mut idle_timer = Timer::stopped();
+        let mut idle_timer = Timer::default();
         idle_timer.set(now + config.hello_timeout);
         Link {
             ours,
@@ -180,7 +180,7 @@ impl Link {
             is_keepalive_due: false,
             pause: config.keepalive_interval,
             next_pause: None,
-            keepalive_timer: Timer::stopped(),
+            keepalive_timer: Timer::default(),
             idle_timer,
             stats: Stats::default(),
             config,

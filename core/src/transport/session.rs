@@ -221,7 +221,7 @@ impl Session {
             has_waiting_replies: false,
             sent_bytes: 0,
             last_goodbye: LastGoodbye::No,
-            retry_timer: Timer::stopped(),
+            retry_timer: Timer::default(),
             attempts: 0,
             is_probe_due: false,
             stats: None,
