@@ -4,7 +4,7 @@ mod harness;
 
 use harness::{Cluster, address};
 use quorate_core::control::{self, Effect, Refused};
-use quorate_core::health::PartitionStatus;
+use quorate_core::health::{PartitionStatus, Relay};
 use quorate_core::id::{
     ClientId, Epoch, LinkId, LogIndex, NodeId, Peer, RequestId, RoleName, Ticket,
 };
@@ -660,4 +660,39 @@ fn restart_passes_the_later_boot_that_a_copy_of_the_node_has_left_behind() {
         );
         cluster.kill(3);
     }
+}
+
+/// n3 restarts unnoticed and calls through a relay. n1 holds that call and dials n3, which also
+/// dials twice. n3 keeps the connection that n1 has dialled, so n1 must not close it.
+#[test]
+fn held_call_through_a_relay_does_not_replace_a_later_direct_connection() {
+    let cluster = formed_cluster(3, 0);
+    let (mut node, mut actions) = (cluster.node(1).clone(), Vec::new());
+    let mut peer = cluster.node(3).view().me();
+    peer.boot += 1;
+    let relay = Relay {
+        node: NodeId(2),
+        is_detour: false,
+    };
+    let arrivals = [
+        (false, Some(relay)),
+        (true, None),
+        (false, None),
+        (false, None),
+    ];
+    for (link, (dialed, relay)) in (900_000..).map(LinkId).zip(arrivals) {
+        let (process, address) = (u64::MAX, address(3));
+        let up = Event::LinkUp(Arrival {
+            link,
+            peer,
+            process,
+            address,
+            dialed,
+            relay,
+        });
+        node.step(Time::from_millis(cluster.now), up, &mut actions);
+    }
+    let link = LinkId(900_001);
+    assert!(!actions.contains(&Action::Hangup { link }));
+    assert_eq!(node.view().link(peer.node), Some(link));
 }

@@ -159,8 +159,7 @@ impl Node {
                 let reason = Reason::NameTaken { by: address };
                 self.reject_arrival(arrival, reason);
             } else {
-                self.accept(arrival);
-                let link = arrival.link;
+                let link = self.accept_held(arrival);
                 for message in held.messages {
                     self.on_event(Event::Received { link, message });
                 }
@@ -175,6 +174,23 @@ impl Node {
             self.duplicate_ids.waiting.remove(&arrival.peer.node);
             self.on_dial_unused(arrival);
         }
+    }
+
+    /// Accepts a held connection, and returns the one that its messages count for.
+    fn accept_held(&mut self, arrival: Arrival) -> LinkId {
+        let node = arrival.peer.node;
+        // For `links`, a call through a relay means that the caller has lost the direct connection.
+        // But this call is older than that connection.
+        if arrival.relay.is_some_and(|it| !it.is_detour)
+            && self.links.direct().contains(&node)
+            && self.links.process(node) == Some(arrival.process)
+            && let Some(link) = self.links.active(node)
+        {
+            self.hang_up(arrival);
+            return link;
+        }
+        self.accept(arrival);
+        arrival.link
     }
 
     fn accept(&mut self, arrival: Arrival) {
