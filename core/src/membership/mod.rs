@@ -551,6 +551,12 @@ impl Membership {
 
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
         if let Some(incompatible) = self.incompatible(from, &message) {
+            // Members that have not applied the level yet still believe what it says of this node.
+            let about_me = message
+                .updates()
+                .iter()
+                .filter(|it| it.node == self.me.node);
+            self.merge(now, from, about_me.cloned().collect());
             return self.out.push(Output::Incompatible {
                 node: from,
                 incompatible,

@@ -459,3 +459,18 @@ fn check(observed: &mut Observed, observer: NodeId, event: &MemberEvent) {
         MemberEvent::Moved { .. } => assert!(live.is_some(), "{observer}: {event:?}"),
     }
 }
+
+#[test]
+fn accusation_by_an_incompatible_node_is_refuted() {
+    let mut machine = knowing(&[2, 3]);
+    step(&mut machine, Time(0), Input::Level(crate::level::Level(2)));
+    let (before, mut own) = (machine.incarnation(), update(2, 2, State::Alive));
+    own.levels.max = crate::level::Level::FIRST;
+    let updates = Vec::from([own, update(1, 1, State::Suspect)]);
+    let out = step(&mut machine, Time(0), gossip(2, updates));
+    assert!(
+        out.iter()
+            .any(|it| matches!(it, Output::Incompatible { .. }))
+    );
+    assert!(machine.incarnation() > before);
+}
