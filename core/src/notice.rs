@@ -73,7 +73,8 @@ pub enum Notice {
         /// The new level.
         level: Level,
     },
-    /// These buckets of sessions have another owner, backup or target.
+    /// These buckets of sessions have another owner, backup or target. They are in the order of
+    /// the log, and one may occur several times.
     SessionsPlaced(Vec<(u16, Bucket)>),
     /// These processes commit transactions under no earlier epochs than these. What they had not
     /// committed until now is aborted.

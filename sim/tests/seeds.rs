@@ -25,6 +25,7 @@ fn twenty_seeds_hold_every_property_twice_with_the_same_trace() {
         );
         let second = des::run(&plan, Options { timeline: true });
         assert_eq!(first.trace, second.trace, "seed {seed}");
+        assert_eq!(second.violation, None, "seed {seed}");
         assert!(!second.timeline.is_empty());
     }
 }
@@ -242,7 +243,9 @@ fn node_gets_no_more_failures_than_it_has_dialled() {
                 at 3s crash n3 for 4s\nheal at 9s\nend at 35s";
     let plan = Scenario::parse("dials", text).unwrap().plan(1).unwrap();
     let (mut dialing, mut failures) = (BTreeMap::new(), 0);
-    for step in &des::record(&plan).1.all {
+    let (report, record) = des::record(&plan);
+    assert_eq!(report.violation, None);
+    for step in &record.all {
         if let Some(Event::DialFailed { address, .. }) = step.event() {
             let open = dialing.entry((step.node, *address)).or_insert(0);
             *open -= 1;
@@ -460,9 +463,9 @@ fn disk_stall_under_frequent_reads_ends_without_a_burst_of_replies() {
 fn timeline_tells_a_failed_sync_from_a_crash() {
     let text = "nodes 3\nat 2s disk n3 error\nend at 6s";
     let plan = Scenario::parse("halt", text).unwrap().plan(1).unwrap();
-    let timeline = des::run(&plan, Options { timeline: true })
-        .timeline
-        .concat();
+    let report = des::run(&plan, Options { timeline: true });
+    assert_eq!(report.violation, None);
+    let timeline = report.timeline.concat();
     assert!(timeline.contains("process ends (a sync has failed)"));
 }
 
@@ -585,4 +588,20 @@ fn thousands_of_writes_behind_one_sync_are_answered_in_several_steps() {
         at 2s disk follower stall for 450ms
         end at 6s",
     );
+}
+
+/// In a narrow log, each entry places only a few buckets. A restart applies them all in one step.
+#[test]
+fn step_reports_all_its_placements_of_sessions_in_one_notice() {
+    let text = "nodes 3\nconfig raft.uncommitted_bytes_max 300\nsessions 2 every 50ms\n\
+                at 4s crash n3 for 1s\nend at 7s";
+    let plan = Scenario::parse("narrow", text).unwrap().plan(1).unwrap();
+    let (report, record) = des::record(&plan);
+    assert_eq!(report.violation, None);
+    let is_placed = |it: &&Action| matches!(it, Action::Notify(Notice::SessionsPlaced(_)));
+    let notices = record
+        .all
+        .iter()
+        .map(|it| it.actions().iter().filter(is_placed).count());
+    assert_eq!(notices.max(), Some(1));
 }

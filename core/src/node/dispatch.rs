@@ -84,7 +84,7 @@ impl Held {
     }
 }
 
-/// Empty vectors with room, so that a step allocates nothing.
+/// The scratch space of a step. Its vectors keep their room, so that a step allocates nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Buffers {
     stack: Vec<Work>,
@@ -92,6 +92,8 @@ pub(super) struct Buffers {
     links: Vec<links::Output>,
     pub(super) control: Vec<control::Output>,
     pub(super) bytes: Vec<u8>,
+    /// The position of this step's `SessionsPlaced` among the actions.
+    pub(super) placed_at: Option<usize>,
 }
 
 impl Node {

@@ -245,7 +245,12 @@ impl Node {
             }
             Output::StrategySet => update_routes(next),
             Output::BucketsChanged(buckets) => {
-                if !buckets.is_empty() {
+                // A node that catches up may apply thousands of these entries in one step.
+                let earlier = self.buffers.placed_at.and_then(|at| self.out.get_mut(at));
+                if let Some(Action::Notify(Notice::SessionsPlaced(earlier))) = earlier {
+                    earlier.extend(buckets);
+                } else if !buckets.is_empty() {
+                    self.buffers.placed_at = Some(self.out.len());
                     self.notify(Notice::SessionsPlaced(buckets));
                 }
                 next.push(REVIEW_PLACEMENT);

@@ -279,6 +279,7 @@ impl Node {
         self.now = self.now.max(now);
         core::mem::swap(&mut self.out, actions);
         self.on_event(event);
+        self.buffers.placed_at = None;
         core::mem::swap(&mut self.out, actions);
     }
 
