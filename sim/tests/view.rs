@@ -18,6 +18,10 @@ fn scenario(name: &str) -> Plan {
 
 fn page(plan: &Plan) -> String {
     let (report, record) = des::record(plan);
+    assert_ne!(
+        report.violation.as_ref().map(|it| it.checker),
+        Some("no_panic")
+    );
     render(
         &Caption::of_run(plan, &report),
         &build_model(&record),

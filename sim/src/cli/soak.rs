@@ -330,7 +330,8 @@ pub(super) fn check(check: &Check, json: bool) -> VerbResult {
         command.args(["-j", &check.jobs.unwrap_or_else(cores).to_string()]);
         let text = command.output().and_then(|ended| {
             let (status, said) = (ended.status, String::from_utf8_lossy(&ended.stderr));
-            match status.success() || status.code() == Some(VIOLATED.into()) {
+            let has_ended = status.success() || status.code() == Some(VIOLATED.into());
+            match has_ended && !said.contains("panicked") {
                 true => std::fs::read_to_string(&file),
                 false => Err(std::io::Error::other(format!("{status}\n{said}"))),
             }
