@@ -57,7 +57,7 @@ pub(crate) const VIEW_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// How long connections may take to say goodbye, and the recorder to write what it has.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node that halts waits for its recording before it tells the host, which may exit.
+/// How long a node that halts waits for its recording before the event on which hosts exit.
 const RECORDING_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long queued records may take to become durable when the node stops, and the host's states on
 /// disk to end the work in progress.
@@ -641,6 +641,8 @@ impl<S: Runtime> Driver<S> {
                 // First, because the callers that `halt` wakes ask for the reason.
                 let _only_once = context.halted.set(reason.clone());
                 context.halt();
+                // The roles end now, and do not wait for the recorder.
+                parts.close_mailbox();
                 let recorded = parts.recorder_finished.recv();
                 let _late = context.runtime.within(RECORDING_TIMEOUT, recorded).await;
                 let halted = ClusterEvent::Halted {

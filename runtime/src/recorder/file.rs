@@ -255,7 +255,8 @@ fn make_room(recording: &Recording, node: NodeId) -> io::Result<u64> {
         let metadata = std::fs::metadata(&recorded.path)?;
         kept.push((recorded.path, metadata));
     }
-    // The last long boot shows what began a restart loop, so only the newest one outlasts it.
+    // Files are deleted from the front. The last long recording shows what began a restart loop,
+    // so it moves to just before the newest.
     if let Some(long) = kept.iter().rposition(|(_, it)| span(it) >= Some(LONG_BOOT))
         && let [older @ .., _newest] = &mut kept[long..]
         && !older.is_empty()

@@ -619,10 +619,12 @@ async fn recording_is_complete_when_the_halt_is_reported() {
     let node: ClusterNetworkManager = builder.build().await.expect("a node");
     node.start().await.expect("it starts");
     leader(&node).await;
-    let began = Instant::now();
+    let (began, mut events) = (Instant::now(), node.subscribe_to_events());
     disk.is_broken.store(true, Ordering::SeqCst);
     let proposed = node.propose(Command::Barrier).await;
     assert!(matches!(proposed, Err(Error::Halted { .. })));
+    let is_halt = |it| matches!(it, ClusterEvent::Halted { .. }).then_some(());
+    event::<TokioRuntime, _>(&mut events, "the halt", is_halt).await;
     // On a slow disk, the node stops waiting for the recorder after this time.
     if began.elapsed() < Duration::from_millis(200) {
         let files = recordings(directory.path()).expect("readable");
