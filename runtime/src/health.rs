@@ -151,7 +151,10 @@ impl HealthCheckResult {
             },
             quorum: quorum.clone(),
             leader: status.leader,
-            roles: view.roles_of(status.me).cloned().collect(),
+            roles: match view.is_former_member() {
+                true => Default::default(),
+                false => view.roles_of(status.me).cloned().collect(),
+            },
             members: by_state,
             worst_links,
             problems,

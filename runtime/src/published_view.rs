@@ -250,6 +250,11 @@ impl PublishedView {
         })
     }
 
+    /// Whether this node has left, or the cluster rejects it.
+    pub(crate) fn is_former_member(&self) -> bool {
+        self.has_left || self.rejection().is_some()
+    }
+
     /// Returns a member that is alive or suspected.
     pub(crate) fn live_member(&self, node: NodeId) -> Option<&Member> {
         let at = self.members.binary_search_by_key(&node, |it| it.node);

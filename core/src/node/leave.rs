@@ -56,7 +56,8 @@ impl Node {
     }
 
     /// Whether a command's answer depends on this node's members or log, which stop following the
-    /// cluster with a leave. The leader answers other proposals, such as the release of a role.
+    /// cluster with a leave. Only the log of the last voter stays current. The leader answers other
+    /// proposals, such as the release of a role.
     pub(super) fn needs_membership(&self, command: &Command) -> bool {
         let needs_log = matches!(
             command,

@@ -17,7 +17,6 @@ use crate::drain;
 use crate::error::Error;
 use crate::event::ClusterEvent;
 use crate::peer_refusal::PeerRefusal;
-use crate::published_view::PublishedView;
 use crate::replicated::transfer;
 use crate::runtime::Runtime;
 use crate::yielding::yield_on_error;
@@ -172,7 +171,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// still runs but is not a member, and routes by what it knew when it left: call
     /// [`shutdown`](Self::shutdown). If it joins again, it may become a voter again. Until then it
     /// holds no role, and calls that need the current log or members, such as `apply`, fail with
-    /// `Refusal::Left`.
+    /// `Refusal::Left`. Only the last voter still applies and reads, since its log stays current.
     ///
     /// If the cluster has sessions and placement is not paused, the node first drains and hands
     /// them over. It goes on after `membership.leave_timeout`, or when all other nodes drain, too.
@@ -217,11 +216,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Fails once this node is a former member, which would wait for the others for ever.
     pub(crate) async fn given_up<T>(&self) -> Result<T, Error> {
-        let is_out = |view: &PublishedView| view.has_left || view.rejection().is_some();
         let context = &self.running()?.context;
         loop {
             context.runtime.sleep(FORMER_MEMBER_TIMEOUT).await;
-            if context.published.view().is_some_and(|it| is_out(&it)) {
+            if context
+                .published
+                .view()
+                .is_some_and(|it| it.is_former_member())
+            {
                 return Err(Refusal::Unknown.into());
             }
         }

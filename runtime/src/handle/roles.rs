@@ -528,7 +528,12 @@ async fn release_while_held<S: Runtime>(context: &NodeContext<S>, role: &RoleNam
             request: None,
             command: control::Command::ReleaseRole { role, expected },
         };
-        let _seen_in_the_view = context.command(release).await;
+        let rejoined = context.published.rejoined.listen();
+        let is_decided = matches!(context.command(release).await, Some(Ok(_)));
+        if is_decided && context.published.view().is_some_and(|it| it.has_left) {
+            // Until then, this node does not get the entry.
+            rejoined.await;
+        }
         context.runtime.sleep(RELEASE_AGAIN).await;
     }
 }

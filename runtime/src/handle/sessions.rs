@@ -17,9 +17,9 @@ use crate::services::{ServiceEvent, Services};
 
 /// Opens and resumes client sessions on this node. See [`ClusterNetworkManager::sessions`].
 ///
-/// On a node that has left the cluster or is removed, a call that gets no answer fails with
-/// `Refusal::Unknown`: resume the session on a member. Without a quorum, a call may wait until
-/// there is one again.
+/// On a node that has left the cluster or is removed, a call fails with `Refusal::Left` if that
+/// node stores the session, and with `Refusal::Unknown` if it gets no answer: resume the session on
+/// a member. Without a quorum, a call may wait until there is one again.
 pub struct Sessions<S: Runtime> {
     manager: ClusterNetworkManager<S>,
 }
@@ -92,9 +92,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             Answer::Lost => Err(Error::SessionLost { session }),
             Answer::Moved => Err(Error::SessionMoved { session }),
             Answer::Full => Err(Refusal::Busy.into()),
-            answer @ (Answer::Held(_) | Answer::Saved | Answer::Ended | Answer::NotOwner) => {
-                Ok(answer)
-            }
+            // A member would have retried at the new owner.
+            Answer::NotOwner => Err(Refusal::Left.into()),
+            answer @ (Answer::Held(_) | Answer::Saved | Answer::Ended) => Ok(answer),
         }
     }
 }

@@ -232,6 +232,11 @@ impl<S: Runtime> Task<S> {
                 self.step_transactions(transaction::Input::Begin { ticket, operations });
             }
             ServiceEvent::Ask {
+                session, answer, ..
+            } if self.has_stale_copy(session) => {
+                let _caller_gone = answer.try_send(sessions::Answer::NotOwner);
+            }
+            ServiceEvent::Ask {
                 number,
                 session,
                 holder,
@@ -248,6 +253,17 @@ impl<S: Runtime> Task<S> {
                 self.step_sessions(sessions::Input::Ask { ticket, ask });
             }
         }
+    }
+
+    /// Whether this node stores the session, and no longer learns of its moves. It would
+    /// acknowledge saves that the new owner never gets.
+    fn has_stale_copy(&self, session: sessions::SessionId) -> bool {
+        let view = self.context.published.view();
+        view.filter(|it| it.is_former_member()).is_some_and(|view| {
+            let (me, sessions) = (view.status.me, self.machines.sessions());
+            let bucket = sessions.bucket(session.bucket());
+            !view.status.voters.is_only(me.node) && bucket.and_then(|it| it.replica(me)).is_some()
+        })
     }
 
     /// A participant that has died since the caller looked. The machine has been told of that

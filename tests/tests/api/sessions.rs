@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_lite::future::{or, poll_once, yield_now, zip};
 use quorate_runtime::control::sessions::{Placement, SessionEffect};
 use quorate_runtime::control::{self, Effect, SessionCommand};
-use quorate_runtime::core::node::{Answer, Command, Config};
+use quorate_runtime::core::node::{Answer, Command, Config, Refusal};
 use quorate_runtime::id::Epoch;
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Error, Session, SessionId, Turn};
@@ -417,6 +417,7 @@ async fn session_call_fails_at_a_node_that_has_left_and_gets_no_answer<S: Runtim
     let mut all = three::<S>(&TestCluster::new(directory.path())).await;
     let former = all.remove(2);
     let mut session = open(&former).await;
+    former.drain(TIMEOUT).await.expect("it hands over");
     let left = with_timeout(&S::default(), "the leave", former.leave()).await;
     left.expect("two voters stay");
     for node in all {
@@ -433,4 +434,25 @@ async fn save_of_request_zero_is_refused_and_the_session_goes_on() {
     let mut session = open(&all[0]).await;
     assert_eq!(save(&mut session, 0).await, Err(Error::ZeroSequence));
     assert_eq!(save(&mut session, 1).await, Ok(()));
+}
+
+/// During a pause it hands over nothing, and it will never learn that its buckets have moved.
+#[tokio::test]
+async fn node_that_has_left_refuses_to_save_the_sessions_that_it_stores() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let voter = cluster.started::<TokioRuntime>(1, 1).await;
+    let learner = cluster.started::<TokioRuntime>(2, 1).await;
+    let seeds = Vec::from_iter(voter.local_addr());
+    learner.join_cluster(seeds).await.expect("it joins");
+    leader(&learner).await;
+    // One of the two nodes is its owner, and the other its backup.
+    let mut session = open(&learner).await;
+    let pause = voter.pause_placement(TIMEOUT).await.expect("a quorum");
+    wait_for_status(&learner, |it| (it.applied >= pause).then_some(())).await;
+    learner.leave().await.expect("it has no vote");
+    assert_eq!(
+        session.save_soon(1, "a", "b").await,
+        Err(Refusal::Left.into())
+    );
 }

@@ -631,6 +631,12 @@ pub(crate) async fn transactions(target: &Target) -> Result<Report> {
 
 /// Proposes a command and returns its log index.
 pub(crate) async fn decide(client: &Client, command: control::Command) -> Result<LogIndex> {
+    // The leader would take the command, but this node could never show its effect.
+    let status = client.status().await?;
+    let has_left = |it: &Member| it.node == status.me.node && it.state == State::Left;
+    if status.role != Role::Leader && client.members().await?.iter().any(has_left) {
+        return Err(format!("{} has left the cluster: ask another node", status.me.node).into());
+    }
     let applied = client.propose(command).await?;
     applied.outcome.map_err(CallError::NotDecided)?;
     Ok(applied.index)
