@@ -172,6 +172,7 @@ async fn run(home: PathBuf) -> Result<(), Failure> {
     }
     while let Err(error) = manager.join_cluster(config.seeds.clone()).await {
         if is_final(&error) {
+            manager.shutdown().await;
             return Err(error.into());
         }
         log!("{error}");
@@ -190,6 +191,9 @@ async fn run(home: PathBuf) -> Result<(), Failure> {
     };
     if end.is_ok() {
         node.report_stop().await;
+        manager.shutdown().await;
+    } else if let Err(Error::Halted { .. }) = manager.status().await {
+        // This waits for the end of the recording.
         manager.shutdown().await;
     }
     node.await_callback().await;
