@@ -631,10 +631,12 @@ pub(crate) async fn transactions(target: &Target) -> Result<Report> {
 
 /// Proposes a command and returns its log index.
 pub(crate) async fn decide(client: &Client, command: control::Command) -> Result<LogIndex> {
-    // The leader would take the command, but this node could never show its effect.
-    let status = client.status().await?;
+    // Nothing is proposed yet, so callers must not take these errors for "may have happened".
+    let status = client.status().await.map_err(|it| it.to_string())?;
+    let members = client.members().await.map_err(|it| it.to_string())?;
+    // The leader would take the command, but a node that has left could never show its effect.
     let has_left = |it: &Member| it.node == status.me.node && it.state == State::Left;
-    if status.role != Role::Leader && client.members().await?.iter().any(has_left) {
+    if status.role != Role::Leader && members.iter().any(has_left) {
         return Err(format!("{} has left the cluster: ask another node", status.me.node).into());
     }
     let applied = client.propose(command).await?;
