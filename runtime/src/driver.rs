@@ -57,7 +57,7 @@ pub(crate) const VIEW_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// How long connections may take to say goodbye, and the recorder to write what it has.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a node that halts waits for its recording before the event on which hosts exit.
+/// How long a node that halts waits for its recording before it publishes `Halted`.
 const RECORDING_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long queued records may take to become durable when the node stops, and the host's states on
 /// disk to end the work in progress.

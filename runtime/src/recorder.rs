@@ -2,7 +2,7 @@
 //!
 //! The driver writes each event and a fingerprint of the node's resulting actions into a buffer;
 //! once a round the buffer goes to a task that writes what has gathered to the file, every 20 ms
-//! or as soon as that is 1 MiB.
+//! or, while 1 MiB waits, without a pause.
 //!
 //! * I1: a recorder never slows or stops its node. If it falls behind or reaches a limit, the
 //!   recording ends there, with the reason in the file and a warning in the log.

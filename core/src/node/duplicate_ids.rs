@@ -176,7 +176,7 @@ impl Node {
         }
     }
 
-    /// Accepts a held connection, and returns the one that its messages count for.
+    /// Accepts a held connection, unless it is obsolete. Returns the link for its held messages.
     fn accept_held(&mut self, arrival: Arrival) -> LinkId {
         let node = arrival.peer.node;
         // For `links`, a call through a relay means that the caller has lost the direct connection.

@@ -531,7 +531,7 @@ async fn release_while_held<S: Runtime>(context: &NodeContext<S>, role: &RoleNam
         let rejoined = context.published.rejoined.listen();
         let is_decided = matches!(context.command(release).await, Some(Ok(_)));
         if is_decided && context.published.view().is_some_and(|it| it.has_left) {
-            // Until then, this node does not get the entry.
+            // This node gets the entry only after it joins again.
             rejoined.await;
         }
         context.runtime.sleep(RELEASE_AGAIN).await;
