@@ -10,28 +10,47 @@ use super::Verdict;
 /// Whether a connection is relayed, and who dialled it. The lowest rank is kept.
 pub type Rank = (bool, NodeId);
 
-/// The connections that are up at each node: the other end, and the rank.
+#[derive(Clone, Copy, Debug)]
+struct Connection {
+    peer: Peer,
+    rank: Rank,
+    /// The peer has called through a relay since, so it seems to lack this connection.
+    is_spare: bool,
+}
+
+/// The connections that are up at each node.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    up: IdMap<NodeId, IdMap<LinkId, (Peer, Rank)>>,
+    up: IdMap<NodeId, IdMap<LinkId, Connection>>,
 }
 
 impl Checker {
     /// A node was told that a connection is up.
     pub fn up(&mut self, node: NodeId, link: LinkId, peer: Peer, rank: Rank) {
-        self.of(node).insert(link, (peer, rank));
+        let is_spare = false;
+        self.of(node).insert(
+            link,
+            Connection {
+                peer,
+                rank,
+                is_spare,
+            },
+        );
     }
 
-    /// A peer dialled a node through a relay, which means that it lost its other connections to it.
+    /// A peer dialled a node through a relay. It has lost its other connections to the node, or
+    /// has not yet seen them come up. They count again once the node has no newer one.
     pub fn called_through_relay(&mut self, node: NodeId, by: Peer) {
-        let links = self.of(node);
-        let kept = links.iter().filter(|(_, (peer, _))| *peer != by);
-        *links = kept.map(|(link, up)| (link, *up)).collect();
+        self.with(node, by).for_each(|it| it.is_spare = true);
     }
 
     /// A node was told that a connection is down.
     pub fn down(&mut self, node: NodeId, link: LinkId) {
-        self.of(node).remove(&link);
+        if let Some(Connection { peer, .. }) = self.of(node).remove(&link)
+            && self.with(node, peer).all(|it| it.is_spare)
+        {
+            self.with(node, peer).for_each(|it| it.is_spare = false);
+        }
     }
 
     /// A process has ended.
@@ -39,8 +58,13 @@ impl Checker {
         self.up.remove(&node);
     }
 
-    fn of(&mut self, node: NodeId) -> &mut IdMap<LinkId, (Peer, Rank)> {
+    fn of(&mut self, node: NodeId) -> &mut IdMap<LinkId, Connection> {
         self.up.get_or_insert_with(node, IdMap::default)
+    }
+
+    fn with(&mut self, node: NodeId, peer: Peer) -> impl Iterator<Item = &mut Connection> {
+        let all = self.of(node).iter_mut().map(|(_, it)| it);
+        all.filter(move |it| it.peer == peer)
     }
 
     /// A node hangs a connection up.
@@ -48,17 +72,24 @@ impl Checker {
     /// # Errors
     /// It is the one both ends should keep.
     pub fn hangs_up(&mut self, node: NodeId, link: LinkId) -> Verdict {
-        let links = self.of(node);
-        let Some((peer, rank)) = links.remove(&link) else {
+        let verdict = self.may_close(node, link);
+        self.down(node, link);
+        verdict
+    }
+
+    fn may_close(&mut self, node: NodeId, link: LinkId) -> Verdict {
+        let closed = self.of(node).get(&link).copied();
+        let Some(Connection { peer, rank, .. }) = closed.filter(|it| !it.is_spare) else {
             return Ok(());
         };
         let is_later = |boot: &Peer| boot.node == peer.node && boot.boot > peer.boot;
-        if links.values().any(|(to, _)| is_later(to)) {
+        if self.of(node).values().any(|it| is_later(&it.peer)) {
             // A node closes all connections to an earlier boot.
             return Ok(());
         }
-        let others = links.values().filter(|(to, _)| *to == peer);
-        let lowest = others.map(|(_, rank)| *rank).min();
+        let others = self.of(node).iter().filter(|(other, _)| *other != link);
+        let rivals = others.filter(|(_, it)| it.peer == peer && !it.is_spare);
+        let lowest = rivals.map(|(_, it)| it.rank).min();
         let (is_relayed, dialer) = rank;
         let which = if is_relayed { "forwarded" } else { "direct" };
         must!(
@@ -96,5 +127,21 @@ mod tests {
         assert_eq!(called.hangs_up(me, LinkId(1)), Ok(()), "it is lost");
         checker.down(me, LinkId(2));
         assert_eq!(checker.hangs_up(me, LinkId(1)), Ok(()));
+    }
+
+    #[test]
+    fn connection_that_outlives_a_call_through_a_relay_is_checked_again() {
+        let (me, node) = (NodeId(3), NodeId(4));
+        let peer = Peer { node, boot: 1 };
+        let [first, call, detour, second] = [1, 2, 3, 4].map(LinkId);
+        let mut checker = Checker::default();
+        checker.up(me, first, peer, (false, me));
+        checker.called_through_relay(me, peer);
+        checker.up(me, call, peer, (true, node));
+        checker.down(me, call);
+        checker.up(me, detour, peer, (true, me));
+        checker.up(me, second, peer, (false, node));
+        assert!(checker.clone().hangs_up(me, first).is_err());
+        assert_eq!(checker.hangs_up(me, second), Ok(()));
     }
 }
