@@ -7,7 +7,8 @@
 //! ```
 //!
 //! * I1: every step is taken by the shipping node and agrees with its recording; a recording that
-//!   does not replay is an error and no part of a record.
+//!   does not replay is no part of a record. It is an error, unless it was found in a directory,
+//!   has no intact start, and another one has.
 //! * I2: a message is never received before it was sent, whatever the clocks say.
 //!
 //! The import neither repairs damaged recordings nor runs checkers.
@@ -43,6 +44,8 @@ pub struct ImportedRecordings {
     pub record: Record,
     /// The recordings, by node and boot.
     pub recorded_boots: Vec<RecordedBoot>,
+    /// Files in the directories that were left out because their start is missing or torn.
+    pub skipped: Vec<PathBuf>,
     /// What the wall clock showed at the record's zero, in nanoseconds since 1970, if it is known.
     pub unix_ns: Option<u64>,
     /// How far the clocks drifted apart: no fixed offsets between the boots explain all messages,
@@ -89,7 +92,7 @@ pub enum ImportError {
         error: io::Error,
     },
     /// There is nothing to replay.
-    #[error("no recording in {}: no file with content there ends with .{SUFFIX}", path.display())]
+    #[error("no recording in {}: no file there ends with .{SUFFIX}", path.display())]
     Empty {
         /// The directory.
         path: PathBuf,
@@ -127,6 +130,17 @@ pub enum ImportError {
 }
 
 impl ImportError {
+    fn lacks_start(&self) -> bool {
+        use ReplayError::{NoStart, NotARecording};
+        matches!(
+            self,
+            ImportError::Replay {
+                error: NoStart { .. } | NotARecording,
+                ..
+            }
+        )
+    }
+
     /// Whether a node did something else than when it was recorded: other code, or code that is
     /// not deterministic.
     #[must_use]
@@ -163,9 +177,14 @@ fn is_named_like_one(path: &Path) -> bool {
 /// # Errors
 /// [`ImportError`].
 pub fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, ImportError> {
-    let mut boots = Vec::new();
-    for file in files(paths)? {
-        boots.push(ReplayedBoot::read(&file)?);
+    let (files, mut boots, mut skipped) = (files(paths)?, Vec::new(), Vec::new());
+    for file in &files {
+        // The recorder does not sync, so a power failure can tear the start of a file.
+        let may_skip = !paths.contains(file) && skipped.len() + 1 < files.len();
+        match ReplayedBoot::read(file) {
+            Err(error) if may_skip && error.lacks_start() => skipped.push(file.clone()),
+            boot => boots.push(boot?),
+        }
     }
     boots.sort_by_key(|boot: &ReplayedBoot| boot.peer);
     check(&boots)?;
@@ -178,6 +197,7 @@ pub fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, ImportError> {
         recorded_boots: recorded_boots
             .map(|(boot, place)| boot.recorded_boot(*place))
             .collect(),
+        skipped,
         unix_ns: line.unix_ns,
         drift_ns: line.drift_ns,
     })
@@ -209,9 +229,7 @@ fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ImportError> {
         let before = files.len();
         for entry in std::fs::read_dir(path).map_err(unreadable)? {
             let file = entry.map_err(unreadable)?.path();
-            // The recorder does not sync, so a power failure can leave an empty file.
-            let is_empty = file.metadata().is_ok_and(|it| it.len() == 0);
-            if is_named_like_one(&file) && !is_empty {
+            if is_named_like_one(&file) {
                 files.push(file);
             }
         }

@@ -431,17 +431,23 @@ fn bad_recording_is_reported_with_its_file_and_position() {
 }
 
 #[test]
-fn empty_file_in_a_directory_is_skipped_and_a_node_without_recording_is_an_error() {
-    let (_, _, directory) = recorded("empty", |_| 0);
-    std::fs::write(directory.join("n9-000001.recording"), "").expect("written");
-    let replay = |node| {
-        let mut sim = std::process::Command::new(env!("CARGO_BIN_EXE_sim"));
-        let sim = sim.args(["replay", "--quiet", "--node", node]);
-        sim.arg(&directory)
-            .output()
-            .expect("it starts")
-            .status
-            .code()
-    };
-    assert_eq!((replay("n1"), replay("n9")), (Some(0), Some(2)));
+fn torn_start_in_a_directory_is_skipped_and_a_node_without_recording_is_an_error() {
+    let (_, boots, directory) = recorded("torn", |_| 0);
+    let whole = &boots.values().next().expect("one").bytes;
+    let (alone, name) = (folder("torn-alone"), "n9-000001.recording");
+    let replay =
+        |path: &Path, node| sim(&["replay", "--quiet", "--node", node, &path.to_string_lossy()]);
+    for torn in [&[][..], &[0; 512], &whole[..100]] {
+        std::fs::write(directory.join(name), torn).expect("written");
+        let replayed = replay(&directory, "n1");
+        assert_eq!(replayed.status.code(), Some(0), "{replayed:?}");
+        assert!(stderr(&replayed).contains(&format!("{name}: skipped")));
+
+        let named = recording_import::read(&[directory.clone(), directory.join(name)]);
+        assert!(matches!(named, Err(ImportError::Replay { .. })));
+        std::fs::write(alone.join(name), torn).expect("written");
+        let only = recording_import::read(std::slice::from_ref(&alone));
+        assert!(matches!(only, Err(ImportError::Replay { .. })));
+    }
+    assert_eq!(replay(&directory, "n9").status.code(), Some(2));
 }

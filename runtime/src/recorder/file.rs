@@ -85,8 +85,7 @@ pub(super) struct RecordingFile {
     next: u64,
 }
 
-/// Removes the file if its start cannot be written: without one it is no recording, and a replay of
-/// the directory would stop at it.
+/// Removes the file if its start cannot be written: without one it is no recording.
 pub(super) fn write_start(file: &mut impl Write, path: &Path, start: &[u8]) -> io::Result<()> {
     file.write_all(start).inspect_err(|_| {
         let _the_first_error_counts = std::fs::remove_file(path);

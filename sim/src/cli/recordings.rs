@@ -15,6 +15,12 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, Failure> {
             true => Failure::nondeterminism(format!("nondeterminism, or other code: {error}")),
             false => error.into(),
         })?;
+    for file in &imported.skipped {
+        complain(format!(
+            "{}: skipped, it has no intact start",
+            file.display()
+        ));
+    }
     for boot in &imported.recorded_boots {
         if let Some(panic) = &boot.panic {
             complain(format!("{}: {panic}", boot.file.display()));
@@ -40,6 +46,7 @@ pub(super) fn replay(paths: &[PathBuf], args: &Replay, json: bool) -> VerbResult
         say(json!({
             "ok": is_complete && unmet.is_none(),
             "recordings": imported.recorded_boots,
+            "skipped": imported.skipped,
             "unix_ns": imported.unix_ns,
             "drift_ns": imported.drift_ns,
             "fingerprint": fingerprint,
