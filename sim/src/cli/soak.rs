@@ -330,8 +330,11 @@ pub(super) fn check(check: &Check, json: bool) -> VerbResult {
         command.args(["-j", &check.jobs.unwrap_or_else(cores).to_string()]);
         let text = command.output().and_then(|ended| {
             let (status, said) = (ended.status, String::from_utf8_lossy(&ended.stderr));
+            // Other violations do not matter here, but a panic cuts a trace short.
+            let summary = serde_json::from_slice::<serde_json::Value>(&ended.stdout);
+            let is_complete = summary.is_ok_and(|it| it["violations"]["no_panic"].is_null());
             let has_ended = status.success() || status.code() == Some(VIOLATED.into());
-            match has_ended && !said.contains("panicked") {
+            match has_ended && is_complete {
                 true => std::fs::read_to_string(&file),
                 false => Err(std::io::Error::other(format!("{status}\n{said}"))),
             }
