@@ -46,10 +46,10 @@ pub enum Waiting {
     InitialVoters(BTreeSet<NodeId>),
     /// `voters` does not name this node, and it has reached no cluster that it could join.
     Cluster,
-    /// Its log is new and the cluster counts on an earlier one: a leader must demote it,
-    /// which needs a majority of the voters without this node.
+    /// Its log is new, so a leader must first record that it has no vote. That needs a majority of
+    /// the voters without this node.
     Leader,
-    /// The same, and the configuration does not let that happen by itself.
+    /// The same, but it had a vote, and the configuration does not let that happen by itself.
     Consent,
     /// Its log is new, and a cluster that runs has removed this node.
     Admission,
@@ -73,8 +73,8 @@ impl fmt::Display for Waiting {
                  it bootstraps none",
             ),
             Waiting::Leader => f.write_str(
-                "waits for a leader to demote it, since its log is new and the cluster \
-                 counts on an earlier one: a majority of the voters must run without it",
+                "waits for a leader to accept it as a learner, since its log is new: a majority of \
+                 the voters must run without it",
             ),
             Waiting::Consent => f.write_str(
                 "stays out, since its log is new and the cluster counts on an earlier one: mount \
