@@ -117,7 +117,7 @@ impl StartError {
 #[non_exhaustive]
 pub enum ReloadError {
     /// The node is not running.
-    #[error("the node is not started")]
+    #[error("the node is not running")]
     NotStarted,
     /// The new certificate is not for this node.
     #[error("the new certificate is for {found}, this node is {ours}")]

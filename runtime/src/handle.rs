@@ -286,7 +286,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`ReloadError`]. The node then keeps its current identity.
     pub fn reload_identity(&self, identity: &Identity) -> Result<(), ReloadError> {
-        let running = self.running().map_err(|_| ReloadError::NotStarted)?;
+        let running = self.running().ok().filter(|_| !self.has_stopped());
+        let running = running.ok_or(ReloadError::NotStarted)?;
         certificate_monitor::reload(&running.context, identity)
     }
 

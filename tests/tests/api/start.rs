@@ -306,6 +306,8 @@ async fn shutdown_may_be_called_at_any_time_and_again() {
     node.shutdown().await;
     assert_eq!(node.status().await, Err(Error::Stopped));
     assert_eq!(node.propose(Command::Barrier).await, Err(Error::Stopped));
+    let renewed = test_cluster.authority.certificates(1, CLUSTER).identity();
+    assert!(node.reload_identity(&renewed).is_err());
     let target = NodeId(2);
     let asked = node
         .request(
