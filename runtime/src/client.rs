@@ -3,8 +3,8 @@
 use std::fmt;
 use std::iter::repeat_n;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_channel::Receiver;
@@ -18,6 +18,7 @@ use quorate_core::node::{Answer, Command, Config, Refusal, Status};
 use quorate_core::payload::Payload;
 use quorate_core::raft::{Assembly, Snapshot, SnapshotPart};
 use quorate_core::replicated::{KeptApart, kept_apart};
+use quorate_core::time::Time;
 use quorate_core::transport::{Config as TransportConfig, Priority};
 use quorate_core::wire::codec;
 
@@ -57,6 +58,10 @@ const HEAD_START_DIVISOR: u32 = 10;
 /// next address. A silent address delays the next one by a tenth of `transport.idle_timeout`, 0.5 s
 /// by default. Clones share the connection; it ends with the last of them.
 ///
+/// A node that is cut off or removed still answers, but commits no proposal and confirms no read.
+/// If those have failed for `transport.idle_timeout` and the node has no quorum, a client with
+/// several addresses breaks the connection itself. It does not repeat the failed calls.
+///
 /// If the identity comes from [`Identity::load`] and was not restricted in code, each new
 /// connection uses the files as they are then, so a renewed certificate needs no restart.
 pub struct Client<S: Runtime> {
@@ -74,6 +79,8 @@ struct Inner<S: Runtime> {
     /// The connection attempt that all calls share. A node starts a new session for each
     /// connection, so a client must not open two.
     connecting: SingleFlight<(), Result<Arc<Peer>, Error>>,
+    /// When the first command began that has failed since the last one that reached a quorum.
+    failing_since: Mutex<Option<Time>>,
 }
 
 impl<S: Runtime> Clone for Client<S> {
@@ -185,6 +192,7 @@ impl<S: Runtime> Client<S> {
             addresses,
             last: Arc::default(),
             connecting: SingleFlight::new(),
+            failing_since: Mutex::default(),
         };
         Client {
             inner: Arc::new(inner),
@@ -325,6 +333,51 @@ impl<S: Runtime> Client<S> {
     /// node cannot execute it. [`Error::Timeout`] after 30 s. A `Command::Leave` can take longer
     /// than that and goes on: ask again to wait for it.
     pub async fn ask(&self, command: Command) -> Result<Answer, Error> {
+        let needs_quorum = matches!(
+            command,
+            Command::Propose { .. } | Command::ReadLatest { .. } | Command::ConfirmRead
+        );
+        let start = self.runtime().now();
+        let answer = self.ask_node(command).await;
+        if needs_quorum && self.address_count() > 1 && self.keeps_failing(start, &answer) {
+            let limit = self.inner.context.transport.idle_timeout;
+            let disconnect = self.disconnect_without_quorum();
+            self.runtime().within(limit, disconnect).await;
+        }
+        answer
+    }
+
+    /// Counts the answer to a command that began at `start`. Returns true each time that commands
+    /// have failed for `idle_timeout`, which outlasts an election.
+    fn keeps_failing(&self, start: Time, answer: &Result<Answer, Error>) -> bool {
+        use Refusal::{Left, NotConfirmed, Unknown};
+        let since = self.inner.failing_since.lock();
+        let mut since = since.unwrap_or_else(PoisonError::into_inner);
+        match answer {
+            Ok(_) => *since = None,
+            Err(Error::Refused(Unknown | NotConfirmed { .. } | Left) | Error::Timeout { .. }) => {
+                *since = since.or(Some(start))
+            }
+            Err(_) => return false,
+        }
+        let (now, limit) = (
+            self.runtime().now(),
+            self.inner.context.transport.idle_timeout,
+        );
+        since.take_if(|since| now >= *since + limit).is_some()
+    }
+
+    /// Breaks the connection if the node has no quorum. One that is only overloaded keeps it.
+    async fn disconnect_without_quorum(&self) {
+        if let Ok(Answer::Status(status)) = self.ask_node(Command::Status).await
+            && !status.has_quorum
+            && let Some(peer) = self.inner.context.directory.get(status.me.node)
+        {
+            peer.connections().iter().for_each(|it| peer.cut(it));
+        }
+    }
+
+    async fn ask_node(&self, command: Command) -> Result<Answer, Error> {
         let body = codec::to_vec(&command);
         let reply = self.exchange(TO_NODE, &body, ANSWER_TIMEOUT).await?;
         let result = codec::decode::<Result<Answer, Refusal>>(&reply);

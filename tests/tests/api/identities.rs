@@ -496,3 +496,30 @@ async fn panic_in_authorize_forbids_the_operation() {
     let client = connect(&cluster, "client-billing", &node).await;
     forbidden(client.members().await);
 }
+
+#[tokio::test]
+async fn client_leaves_a_node_that_has_no_leader() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let first = cluster.started::<TokioRuntime>(1, 1).await;
+    leader(&first).await;
+    // It never joins, so it answers like a node that is cut off or removed.
+    let alone = cluster.started::<TokioRuntime>(2, 1).await;
+    let addresses = [&alone, &first].map(|it| it.local_addr().expect("it listens"));
+    let identity = identity(&cluster, "operator-anna");
+    let moves_on = async |command: Command| {
+        let connected = Client::<TokioRuntime>::connect(&identity, addresses).await;
+        let client = connected.expect("its certificate is good");
+        while client.ask(command.clone()).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert_eq!(client.status().await.expect("read").me, first.me());
+    };
+    let propose = Command::Propose {
+        request: None,
+        command: Proposal::AdmitNode { node: NodeId(9) },
+    };
+    let both = zip(moves_on(propose), moves_on(Command::ConfirmRead));
+    let answered = tokio::time::timeout(TIMEOUT, both).await;
+    answered.expect("the other node answers");
+}
