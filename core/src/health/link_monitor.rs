@@ -20,6 +20,9 @@
 //! are lost. A repetition takes 200 ms, so that loss costs 10 ms on average: the quality falls from
 //! 1000 to 10.9 ÷ 20.9 = 521. After three checks in a row the link is [`LinkState::Degraded`].
 //!
+//! One stall is no lossy link, although its late round trips stay in the window for minutes. So
+//! loss counts only if the last check found new losses, or three checks have.
+//!
 //! Invariants: I1 the state changes by at most one level a check, except that a member which is
 //! dead or unreachable is bad at once. I2 what was on its way while this node itself stood still
 //! says nothing: neither a paused process nor a clock that jumps accuses a link.
@@ -363,6 +366,7 @@ impl LinkMonitor {
                 link.bandwidth_age = link.bandwidth_age.saturating_add(1);
                 bandwidth.is_at_least |= link.bandwidth_age > BANDWIDTH_CHECKS;
             }
+            link.window.end_interval();
             link.own_us = self.lateness_us * LATENESS;
             if link.check() {
                 findings.changed.push(link.health(node));
@@ -424,7 +428,7 @@ impl Link {
         let transfer = busy.map_or(0, |bandwidth| {
             REFERENCE_BYTES * 1_000_000 / bandwidth.bytes_per_second.max(1)
         });
-        let (lost, samples) = self.window.lost();
+        let (lost, samples) = self.window.ongoing_loss();
         let permille = lost * 1000 / samples.max(1) * samples / samples.max(LOSS_SAMPLES_MIN);
         let retransmission = u64::from(round_trip) + u64::from(RETRANSMISSION_US);
         Delays {
@@ -590,6 +594,31 @@ mod tests {
         (0..40).for_each(|_| drop(scenario.check(&well)));
         let rise = [LinkState::Degraded, LinkState::Good];
         assert_eq!(scenario.states[2..], rise, "one level at a time");
+    }
+
+    #[test]
+    fn one_stall_neither_degrades_a_link_nor_lengthens_its_route() {
+        let mut scenario = Scenario::new();
+        let well = [millis(1); 2];
+        for _ in 0..2 {
+            (0..50).for_each(|_| drop(scenario.check(&well)));
+            // The probes that have waited, and later what the connection has measured.
+            scenario.check(&[millis(2_900), millis(1_900), millis(900), millis(1)]);
+            scenario.check(&[millis(3_000), millis(1)]);
+            (0..10).for_each(|_| drop(scenario.check(&well)));
+            assert_eq!(scenario.states, []);
+            assert_eq!(scenario.link().delays.round_trip(), 100);
+            assert_eq!(scenario.link().loss.permille, 40, "it is still reported");
+        }
+    }
+
+    #[test]
+    fn rare_losses_degrade_a_link_although_most_checks_see_none() {
+        let mut scenario = Scenario::new();
+        for check in 1..=100 {
+            scenario.check(&[millis(if check % 25 == 20 { 300 } else { 1 })]);
+        }
+        assert_eq!(scenario.states, [LinkState::Degraded]);
     }
 
     #[test]

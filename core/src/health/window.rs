@@ -20,6 +20,8 @@ pub const WINDOW: usize = 100;
 pub(super) const RETRANSMISSION_US: u32 = 200_000;
 /// This many late round trips in a row mean a longer path, not retransmissions.
 const LATE_RUN: u32 = 8;
+/// Losses in this many intervals are no single stall, which can fall into two.
+const RECURRING: u8 = 3;
 /// z² of a 95 % confidence interval, in ten thousandths; and z.
 const Z_SQUARED: u64 = 38_416;
 const Z: u64 = 19_600;
@@ -59,6 +61,11 @@ pub(super) struct Window {
     deviation: u32,
     /// Late round trips since the last one in time.
     late_run: u32,
+    /// Whether the current interval between two checks has a loss, and whether the last one had.
+    is_lossy: bool,
+    was_lossy: bool,
+    /// The intervals with a loss since the window last held none.
+    lossy_intervals: u8,
 }
 
 impl Window {
@@ -95,6 +102,16 @@ impl Window {
         }
         self.ring.push_back((took, is_lost));
         self.lost += u32::from(is_lost);
+        self.is_lossy |= is_lost;
+    }
+
+    /// Ends the interval between two checks of the link.
+    pub(super) fn end_interval(&mut self) {
+        self.was_lossy = core::mem::take(&mut self.is_lossy);
+        self.lossy_intervals = match self.lost {
+            0 => 0,
+            _ => self.lossy_intervals.saturating_add(self.was_lossy.into()),
+        };
     }
 
     /// A longer round trip counts as lost.
@@ -133,14 +150,15 @@ impl Window {
         }
     }
 
-    /// How many round trips were lost, and of how many.
-    pub(super) fn lost(&self) -> (u64, u64) {
-        (u64::from(self.lost), self.ring.len() as u64)
+    /// How many round trips were lost, and of how many. A single stall that is over does not count.
+    pub(super) fn ongoing_loss(&self) -> (u64, u64) {
+        let is_ongoing = self.was_lossy || self.lossy_intervals >= RECURRING;
+        let lost = if is_ongoing { self.lost } else { 0 };
+        (lost.into(), self.ring.len() as u64)
     }
 
     pub(super) fn loss(&self) -> Loss {
-        let (lost, count) = self.lost();
-        wilson(lost, count)
+        wilson(self.lost.into(), self.ring.len() as u64)
     }
 }
 
