@@ -216,6 +216,10 @@ impl Membership {
         self.connected.up(peer, address);
         self.prober.on_link_up(peer);
         self.on_contact(now, peer.node);
+        if self.is_running() && self.config.lifeguard.buddy && self.suspicions.is_held(peer.node) {
+            // The accusation or its refutation may have been lost with an earlier connection.
+            self.re_probe(peer.node);
+        }
         if dialed {
             self.rejoin.set_alias(address, Some(peer.node));
             if !self.table.is_live(peer.node) && self.rejected.is_none() {

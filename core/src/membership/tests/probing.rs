@@ -333,3 +333,24 @@ fn suspect_can_refute_when_two_accusers_return_together() {
     assert_eq!(machine.table.state(suspect), Some(State::Suspect));
     assert!(pinged.iter().any(|(_, to, _)| *to == suspect.0));
 }
+
+/// When two dials cross, the first connection is closed with what was sent over it.
+#[test]
+fn suspect_gets_its_accusation_over_each_new_connection() {
+    let mut machine = knowing(&[2, 3, 5]);
+    let suspicion = believed(2, 1, State::Suspect);
+    step(&mut machine, Time(0), gossip(3, [suspicion].into()));
+    for dialed in [false, true] {
+        let (peer, address) = (peer(2, 1), address(2));
+        let up = Input::LinkUp {
+            peer,
+            address,
+            dialed,
+        };
+        let sent = sent(&step(&mut machine, Time(0), up));
+        let [(2, Message::Ping(ping))] = &sent[..] else {
+            panic!("{sent:?}");
+        };
+        assert_eq!(ping.updates[0].state, State::Suspect);
+    }
+}
