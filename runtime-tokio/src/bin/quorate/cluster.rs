@@ -29,8 +29,8 @@ const ASKED_AT_ONCE: usize = 32;
 /// Whom to ask, and as whom.
 #[derive(Args, Clone)]
 pub(crate) struct Target {
-    /// Where a node of the cluster listens, such as 10.0.0.1:7000. All addresses of a host name are
-    /// tried.
+    /// Where a node of the cluster listens, such as 10.0.0.1:7000. Of a host name with several
+    /// addresses, a node that has a quorum is preferred.
     #[arg(value_parser = resolve)]
     node: Resolved,
     /// The directory of your certificate, such as certs/operator-anna. Default: $QUORATE_HOME, or
@@ -148,8 +148,27 @@ pub(crate) fn home(named: Option<&PathBuf>) -> PathBuf {
 }
 
 impl Target {
+    /// Connects to a node that has a quorum, or else to the first one that answers.
     pub(crate) async fn connect(&self) -> Result<Client> {
-        self.connect_to(self.node.addresses.clone()).await
+        let mut addresses = self.node.addresses.clone();
+        let first = self.connect_to(addresses.clone()).await?;
+        let has_quorum =
+            async |client: &Client| client.status().await.is_ok_and(|it| it.has_quorum);
+        if addresses.len() == 1 || has_quorum(&first).await {
+            return Ok(first);
+        }
+        let search = async {
+            for _ in 1..addresses.len() {
+                addresses.rotate_left(1);
+                let other = self.connect_to(addresses.clone()).await.ok()?;
+                if has_quorum(&other).await {
+                    return Some(other);
+                }
+            }
+            None
+        };
+        let found = timeout(Duration::from_secs(3), search).await;
+        Ok(found.ok().flatten().unwrap_or(first))
     }
 
     /// Connects to other nodes with the same identity.
@@ -559,7 +578,8 @@ async fn follows_log(target: &Target, member: &Member, recent: LogIndex) -> bool
     let asked = async {
         let client = target.connect_to([member.address]).await.ok()?;
         let is_stalled = cluster(&client).await.ok()?["disk_stalled"] == true;
-        let follows = |it: &Status| it.waiting.is_none() && it.applied >= recent;
+        let follows =
+            |it: &Status| it.me.node == member.node && it.waiting.is_none() && it.applied >= recent;
         Some(!is_stalled && until(&client, Duration::from_secs(1), follows).await.ok()?)
     };
     matches!(timeout(Duration::from_secs(3), asked).await, Ok(Some(true)))
@@ -695,4 +715,39 @@ fn node_at(text: &str) -> std::result::Result<(NodeId, Vec<SocketAddr>), String>
     let form = || "write a node and its address like n4@10.0.0.4:7000".to_owned();
     let (name, address) = text.split_once('@').ok_or_else(form)?;
     Ok((node(name)?, resolve(address)?.addresses))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_tests::cluster::{CLUSTER, TestCluster, leader};
+    use quorate_tokio::TokioRuntime;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn node_with_a_quorum_is_preferred_among_the_addresses_of_a_name() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let cluster = TestCluster::new(directory.path());
+        let voter = cluster.started::<TokioRuntime>(1, 1).await;
+        let alone = cluster.started::<TokioRuntime>(2, 1).await;
+        leader(&voter).await;
+        let (home, names) = (
+            cluster.home(9),
+            [format!("operator-anna.{CLUSTER}.quorate")],
+        );
+        let certificates = cluster.authority.certificates_for(&names);
+        certificates.write(&home).expect("room");
+        let addresses = [&alone, &voter].map(|it| it.local_addr().expect("it listens"));
+        let target = Target {
+            node: Resolved {
+                text: "db:7000".to_owned(),
+                addresses: addresses.into(),
+            },
+            home: Some(home),
+        };
+        let reached = async || status(&target).await.expect("a node answers").value["node"].take();
+        assert_eq!(reached().await, 1);
+        voter.shutdown().await;
+        assert_eq!(reached().await, 2);
+    }
 }

@@ -142,7 +142,7 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
         verify: options.verify,
         timeout: options.timeout,
     });
-    let plan = decide(&client, Command::Placement(begin)).await?;
+    let plan = decide(&first, Command::Placement(begin)).await?;
     let (mut shown, mut answered_at) = (Value::Null, Instant::now());
     loop {
         let mut page = cluster(&client).await.unwrap_or_default();
