@@ -4,7 +4,7 @@ use std::fmt;
 use std::iter::repeat_n;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_channel::Receiver;
@@ -59,8 +59,8 @@ const HEAD_START_DIVISOR: u32 = 10;
 /// by default. Clones share the connection; it ends with the last of them.
 ///
 /// A node that is cut off or removed still answers, but commits no proposal and confirms no read.
-/// If those have failed for `transport.idle_timeout` and the node has no quorum, a client with
-/// several addresses breaks the connection itself. It does not repeat the failed calls.
+/// When such calls have not succeeded for `transport.idle_timeout`, the next one first asks whether
+/// the node has a quorum. If not, a client with several addresses breaks the connection itself.
 ///
 /// If the identity comes from [`Identity::load`] and was not restricted in code, each new
 /// connection uses the files as they are then, so a renewed certificate needs no restart.
@@ -79,8 +79,8 @@ struct Inner<S: Runtime> {
     /// The connection attempt that all calls share. A node starts a new session for each
     /// connection, so a client must not open two.
     connecting: SingleFlight<(), Result<Arc<Peer>, Error>>,
-    /// When the first command began that has failed since the last one that reached a quorum.
-    failing_since: Mutex<Option<Time>>,
+    /// Since when commands have tried in vain to reach a quorum.
+    waiting_since: Mutex<Option<Time>>,
 }
 
 impl<S: Runtime> Clone for Client<S> {
@@ -192,7 +192,7 @@ impl<S: Runtime> Client<S> {
             addresses,
             last: Arc::default(),
             connecting: SingleFlight::new(),
-            failing_since: Mutex::default(),
+            waiting_since: Mutex::default(),
         };
         Client {
             inner: Arc::new(inner),
@@ -335,36 +335,36 @@ impl<S: Runtime> Client<S> {
     pub async fn ask(&self, command: Command) -> Result<Answer, Error> {
         let needs_quorum = matches!(
             command,
-            Command::Propose { .. } | Command::ReadLatest { .. } | Command::ConfirmRead
+            Command::Propose { .. }
+                | Command::ReadLatest { .. }
+                | Command::ConfirmRead
+                | Command::Backup { offset: 0 }
         );
-        let start = self.runtime().now();
-        let answer = self.ask_node(command).await;
-        if needs_quorum && self.address_count() > 1 && self.keeps_failing(start, &answer) {
-            let limit = self.inner.context.transport.idle_timeout;
-            let disconnect = self.disconnect_without_quorum();
-            self.runtime().within(limit, disconnect).await;
+        if !needs_quorum || self.address_count() == 1 {
+            return self.ask_node(command).await;
         }
-        answer
-    }
-
-    /// Counts the answer to a command that began at `start`. Returns true each time that commands
-    /// have failed for `idle_timeout`, which outlasts an election.
-    fn keeps_failing(&self, start: Time, answer: &Result<Answer, Error>) -> bool {
-        use Refusal::{Left, NotConfirmed, Unknown};
-        let since = self.inner.failing_since.lock();
-        let mut since = since.unwrap_or_else(PoisonError::into_inner);
-        match answer {
-            Ok(_) => *since = None,
-            Err(Error::Refused(Unknown | NotConfirmed { .. } | Left) | Error::Timeout { .. }) => {
-                *since = since.or(Some(start))
-            }
-            Err(_) => return false,
-        }
+        // Before the command, because a caller with a timeout of its own never sees the answer.
         let (now, limit) = (
             self.runtime().now(),
             self.inner.context.transport.idle_timeout,
         );
-        since.take_if(|since| now >= *since + limit).is_some()
+        if self
+            .waiting_since()
+            .take_if(|since| now >= *since + limit)
+            .is_some()
+        {
+            let disconnect = self.disconnect_without_quorum();
+            self.runtime().within(limit, disconnect).await;
+        }
+        self.waiting_since().get_or_insert(now);
+        let answer = self.ask_node(command).await?;
+        *self.waiting_since() = None;
+        Ok(answer)
+    }
+
+    fn waiting_since(&self) -> MutexGuard<'_, Option<Time>> {
+        let since = self.inner.waiting_since.lock();
+        since.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Breaks the connection if the node has no quorum. One that is only overloaded keeps it.

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! * I1: every step is taken by the shipping node and agrees with its recording; a recording that
-//!   does not replay is no part of a record. It is an error, unless it was found in a directory,
-//!   has no intact start, and another one has.
+//!   does not replay is no part of a record. It is an error, except that a file in a directory is
+//!   skipped if its start is torn and other recordings remain.
 //! * I2: a message is never received before it was sent, whatever the clocks say.
 //!
 //! The import neither repairs damaged recordings nor runs checkers.

@@ -510,7 +510,8 @@ async fn client_leaves_a_node_that_has_no_leader() {
     let moves_on = async |command: Command| {
         let connected = Client::<TokioRuntime>::connect(&identity, addresses).await;
         let client = connected.expect("its certificate is good");
-        while client.ask(command.clone()).await.is_err() {
+        let attempt = || tokio::time::timeout(Duration::from_secs(2), client.ask(command.clone()));
+        while !matches!(attempt().await, Ok(Ok(_))) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert_eq!(client.status().await.expect("read").me, first.me());
