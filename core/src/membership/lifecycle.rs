@@ -101,7 +101,11 @@ impl Membership {
         self.joining_through = None;
         self.queue.clear();
         self.leave_timer.set(now + self.config.leave_timeout);
-        for to in self.draw_live(DIRECT_LEAVES_MAX) {
+        let mut members = self.draw_live(DIRECT_LEAVES_MAX);
+        // One that has just come back may be the only other member.
+        let dead = self.table.dead().iter();
+        members.extend(dead.filter(|it| self.connected.contains(**it)));
+        for to in members.into_iter().take(DIRECT_LEAVES_MAX) {
             self.send_gossip(to, self.own_update());
         }
         self.queue.push(self.me.node);

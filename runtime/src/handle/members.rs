@@ -69,6 +69,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// members. If the node was removed earlier, this first readmits it through the control log.
     ///
     /// A process that has called [`leave`](Self::leave) ignores this: it must call `join_cluster`.
+    /// One that drained before its removal may still drain: call [`end_drain`](Self::end_drain).
     ///
     /// The node must be running, with a certificate of the same cluster. Use this for a node that
     /// does not know the cluster's addresses; otherwise it can call `join_cluster` itself. A call
@@ -172,6 +173,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`shutdown`](Self::shutdown). If it joins again, it may become a voter again. Until then it
     /// holds no role, and calls that need the current log or members, such as `apply`, fail with
     /// `Refusal::Left`. Only the last voter still applies and reads, since its log stays current.
+    ///
+    /// Nobody acknowledges the announcement. If this node is cut off just then and shuts down, the
+    /// others list it as dead until [`remove_node`](Self::remove_node).
     ///
     /// If the cluster has sessions and placement is not paused, the node first drains and hands
     /// them over. It goes on after `membership.leave_timeout`, or when all other nodes drain, too.

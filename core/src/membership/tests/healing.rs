@@ -573,3 +573,24 @@ fn changing_source_starves_no_seed() {
     }
     assert!(net.dials.iter().any(|(_, _, at)| *at == address(129)));
 }
+
+#[test]
+fn leave_reaches_a_connected_node_that_still_counts_as_dead() {
+    let mut machine = knowing(&[2]);
+    play(&mut machine, Time(0) + SECOND * 60);
+    assert_eq!(machine.table.state(NodeId(2)), Some(State::Dead));
+    let (peer, address, dialed) = (peer(2, 2), address(2), false);
+    let now = Time(0) + SECOND * 60;
+    step(
+        &mut machine,
+        now,
+        Input::LinkUp {
+            peer,
+            address,
+            dialed,
+        },
+    );
+    let updates = [update(1, 1, State::Left)].into();
+    let leave = Message::Gossip(Gossip { updates });
+    assert_eq!(sent(&step(&mut machine, now, Input::Leave)), [(2, leave)]);
+}
