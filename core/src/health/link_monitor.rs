@@ -20,8 +20,8 @@
 //! are lost. A repetition takes 200 ms, so that loss costs 10 ms on average: the quality falls from
 //! 1000 to 10.9 ÷ 20.9 = 521. After three checks in a row the link is [`LinkState::Degraded`].
 //!
-//! One stall is no lossy link, although its late round trips stay in the window for minutes. So
-//! loss counts only if the last check found new losses, or three checks have.
+//! The late round trips of a single stall stay in the window for minutes. So loss counts only if
+//! the latest check with samples found new losses, or if three checks have found some.
 //!
 //! Invariants: I1 the state changes by at most one level a check, except that a member which is
 //! dead or unreachable is bad at once. I2 what was on its way while this node itself stood still

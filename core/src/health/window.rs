@@ -20,8 +20,8 @@ pub const WINDOW: usize = 100;
 pub(super) const RETRANSMISSION_US: u32 = 200_000;
 /// This many late round trips in a row mean a longer path, not retransmissions.
 const LATE_RUN: u32 = 8;
-/// Losses in this many intervals are no single stall, which can fall into two.
-const RECURRING: u8 = 3;
+/// A single stall can span two check intervals, so losses in three count as recurring.
+const RECURRING: u32 = 3;
 /// z² of a 95 % confidence interval, in ten thousandths; and z.
 const Z_SQUARED: u64 = 38_416;
 const Z: u64 = 19_600;
@@ -61,11 +61,12 @@ pub(super) struct Window {
     deviation: u32,
     /// Late round trips since the last one in time.
     late_run: u32,
-    /// Whether the current interval between two checks has a loss, and whether the last one had.
-    is_lossy: bool,
+    /// Whether a round trip was lost since the last check; `None` if none was sampled.
+    is_lossy: Option<bool>,
+    /// The same for the last check interval that had samples.
     was_lossy: bool,
-    /// The intervals with a loss since the window last held none.
-    lossy_intervals: u8,
+    /// The intervals that had a loss, but no more than the window has losses.
+    lossy_intervals: u32,
 }
 
 impl Window {
@@ -102,16 +103,15 @@ impl Window {
         }
         self.ring.push_back((took, is_lost));
         self.lost += u32::from(is_lost);
-        self.is_lossy |= is_lost;
+        *self.is_lossy.get_or_insert(false) |= is_lost;
     }
 
     /// Ends the interval between two checks of the link.
     pub(super) fn end_interval(&mut self) {
-        self.was_lossy = core::mem::take(&mut self.is_lossy);
-        self.lossy_intervals = match self.lost {
-            0 => 0,
-            _ => self.lossy_intervals.saturating_add(self.was_lossy.into()),
-        };
+        if let Some(is_lossy) = self.is_lossy.take() {
+            self.was_lossy = is_lossy;
+            self.lossy_intervals = self.lost.min(self.lossy_intervals + u32::from(is_lossy));
+        }
     }
 
     /// A longer round trip counts as lost.
@@ -226,6 +226,24 @@ mod tests {
         (0..10).for_each(|_| window.add(millis(2)));
         assert_eq!(window.loss().permille, 0);
         assert_eq!(window.latency().average, millis(2));
+    }
+
+    #[test]
+    fn loss_is_over_only_after_an_answer_and_old_ones_do_not_make_it_recurring() {
+        let mut window = Window::default();
+        let mut interval = |round_trips: &[u64]| {
+            round_trips
+                .iter()
+                .for_each(|took| window.add(millis(*took)));
+            window.end_interval();
+            window.ongoing_loss().0
+        };
+        for _ in 0..5 {
+            interval(&[1; 45]);
+            assert_eq!(interval(&[1; 45]), 0);
+            assert!(interval(&[300]) > 0);
+            assert!(interval(&[]) > 0);
+        }
     }
 
     #[test]

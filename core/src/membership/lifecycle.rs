@@ -102,7 +102,7 @@ impl Membership {
         self.queue.clear();
         self.leave_timer.set(now + self.config.leave_timeout);
         let mut members = self.draw_live(DIRECT_LEAVES_MAX);
-        // One that has just come back may be the only other member.
+        // A connected member that is listed as dead may have just come back.
         let dead = self.table.dead().iter();
         members.extend(dead.filter(|it| self.connected.contains(**it)));
         for to in members.into_iter().take(DIRECT_LEAVES_MAX) {
