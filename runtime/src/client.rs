@@ -60,7 +60,8 @@ const HEAD_START_DIVISOR: u32 = 10;
 ///
 /// A node that is cut off or removed still answers, but commits no proposal and confirms no read.
 /// When such calls have not succeeded for `transport.idle_timeout`, the next one first asks whether
-/// the node has a quorum. If not, a client with several addresses breaks the connection itself.
+/// the node has a quorum. If not, a client with several addresses breaks the connection itself,
+/// and other calls under way fail. This check can add `idle_timeout` to the timeout of a call.
 ///
 /// If the identity comes from [`Identity::load`] and was not restricted in code, each new
 /// connection uses the files as they are then, so a renewed certificate needs no restart.
@@ -344,19 +345,13 @@ impl<S: Runtime> Client<S> {
             return self.ask_node(command).await;
         }
         // Before the command, because a caller with a timeout of its own never sees the answer.
-        let (now, limit) = (
-            self.runtime().now(),
-            self.inner.context.transport.idle_timeout,
-        );
-        if self
-            .waiting_since()
-            .take_if(|since| now >= *since + limit)
-            .is_some()
-        {
+        let limit = self.inner.context.transport.idle_timeout;
+        let is_overdue = |since: &mut Time| self.runtime().now() >= *since + limit;
+        if self.waiting_since().take_if(is_overdue).is_some() {
             let disconnect = self.disconnect_without_quorum();
             self.runtime().within(limit, disconnect).await;
         }
-        self.waiting_since().get_or_insert(now);
+        self.waiting_since().get_or_insert(self.runtime().now());
         let answer = self.ask_node(command).await?;
         *self.waiting_since() = None;
         Ok(answer)

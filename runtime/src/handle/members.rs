@@ -69,7 +69,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// members. If the node was removed earlier, this first readmits it through the control log.
     ///
     /// A process that has called [`leave`](Self::leave) ignores this: it must call `join_cluster`.
-    /// One that drained before its removal may still drain: call [`end_drain`](Self::end_drain).
+    /// A drain from before the removal may go on: call [`end_drain`](Self::end_drain) on that node.
     ///
     /// The node must be running, with a certificate of the same cluster. Use this for a node that
     /// does not know the cluster's addresses; otherwise it can call `join_cluster` itself. A call

@@ -29,7 +29,7 @@ const ASKED_AT_ONCE: usize = 32;
 /// Whom to ask, and as whom.
 #[derive(Args, Clone)]
 pub(crate) struct Target {
-    /// Where a node of the cluster listens, such as 10.0.0.1:7000. Of a host name with several
+    /// Where a node of the cluster listens, such as 10.0.0.1:7000. If a host name has several
     /// addresses, a node that has a quorum is preferred.
     #[arg(value_parser = resolve)]
     node: Resolved,
