@@ -80,7 +80,7 @@ struct Inner<S: Runtime> {
     /// The connection attempt that all calls share. A node starts a new session for each
     /// connection, so a client must not open two.
     connecting: SingleFlight<(), Result<Arc<Peer>, Error>>,
-    /// Since when commands have tried in vain to reach a quorum.
+    /// When the first command that needs a quorum began since the last success or check.
     waiting_since: Mutex<Option<Time>>,
 }
 
@@ -344,7 +344,7 @@ impl<S: Runtime> Client<S> {
         if !needs_quorum || self.address_count() == 1 {
             return self.ask_node(command).await;
         }
-        // Before the command, because a caller with a timeout of its own never sees the answer.
+        // Check before the command: a caller that times out drops this future before its end.
         let limit = self.inner.context.transport.idle_timeout;
         let is_overdue = |since: &mut Time| self.runtime().now() >= *since + limit;
         if self.waiting_since().take_if(is_overdue).is_some() {

@@ -65,7 +65,7 @@ pub(super) struct Window {
     is_lossy: Option<bool>,
     /// The same for the last check interval that had samples.
     was_lossy: bool,
-    /// The intervals that had a loss, but no more than the window has losses.
+    /// The number of intervals with a loss. It is capped at `lost`, so that old ones expire.
     lossy_intervals: u32,
 }
 

@@ -174,7 +174,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// holds no role, and calls that need the current log or members, such as `apply`, fail with
     /// `Refusal::Left`. Only the last voter still applies and reads, since its log stays current.
     ///
-    /// Nobody acknowledges the announcement. If this node is cut off just then and shuts down, the
+    /// Members do not acknowledge a leave. If this node leaves and shuts down while cut off, the
     /// others list it as dead until [`remove_node`](Self::remove_node).
     ///
     /// If the cluster has sessions and placement is not paused, the node first drains and hands
