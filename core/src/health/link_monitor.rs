@@ -372,14 +372,12 @@ impl LinkMonitor {
                 findings.changed.push(link.health(node));
             }
             if link.is_connected && now.since(link.measured_at) >= interval / 2 {
-                let is_poor =
-                    link.window.has_answer() && link.state.max(link.next) != LinkState::Good;
-                silent.push((link.measured_at, node, is_poor));
+                silent.push((link.measured_at, node, link.may_be_poor()));
             }
         }
         silent.sort_unstable();
-        // Only new samples make a slow one fade, so up to half of the probes go to poor links
-        // first. The other half still finds new faults.
+        // Only new samples confirm a slow one or make it fade, so up to half of the probes go to
+        // poor links first. The other half still finds new faults.
         let poor = silent.extract_if(.., |(_, _, is_poor)| *is_poor);
         let poor: Vec<_> = poor.take(probes / 2).collect();
         for (_, node, _) in poor.into_iter().chain(silent).take(probes) {
@@ -419,6 +417,11 @@ impl LinkMonitor {
 impl Link {
     fn is_known(&self) -> bool {
         !self.window.is_empty() || self.is_unreachable
+    }
+
+    fn may_be_poor(&self) -> bool {
+        let is_poor = self.state.max(self.next) != LinkState::Good;
+        is_poor && self.window.has_answer() || self.window.ends_with_outlier()
     }
 
     fn delays(&self) -> Delays {
@@ -613,6 +616,40 @@ mod tests {
     }
 
     #[test]
+    fn slow_answers_degrade_a_link_only_if_they_recur() {
+        for (every, is_degraded) in [(40, false), (10, true)] {
+            let mut scenario = Scenario::new();
+            for check in 1..=200 {
+                scenario.check(&[millis(if check % every == 0 { 150 } else { 1 })]);
+            }
+            assert_eq!(!scenario.states.is_empty(), is_degraded, "{every}");
+            assert_eq!(scenario.link().latency.p99, millis(150));
+        }
+    }
+
+    #[test]
+    fn link_that_becomes_faster_stays_good() {
+        let mut scenario = Scenario::new();
+        for took in [120, 60, 1] {
+            (0..50).for_each(|_| drop(scenario.check(&[millis(took)])));
+        }
+        assert_eq!(scenario.states, []);
+    }
+
+    #[test]
+    fn jitter_degrades_a_link_only_when_it_grows() {
+        let mut random = Seed::from_number(4).stream(Stream::Plan);
+        let mut scenario = Scenario::new();
+        for (jitter, checks, is_degraded) in [(20, 10_000, false), (80, 20, true)] {
+            let mut one_way = || millis(random.within(80 - jitter..=80 + jitter));
+            for _ in 0..checks {
+                scenario.check(&[one_way() + one_way()]);
+            }
+            assert_eq!(!scenario.states.is_empty(), is_degraded, "{jitter}");
+        }
+    }
+
+    #[test]
     fn rare_losses_degrade_a_link_although_most_checks_see_none() {
         let mut scenario = Scenario::new();
         for check in 1..=100 {
@@ -753,12 +790,13 @@ mod tests {
     }
 
     #[test]
-    fn idle_link_is_good_within_three_minutes_of_one_slow_probe() {
-        // The peer's second probe is slow.
-        let took = |check, node| millis(if (check, node) == (101, PEER) { 100 } else { 1 });
+    fn idle_link_is_good_within_three_minutes_of_two_slow_probes() {
+        // The peer's second probe is slow, and so is the one that follows it at once.
+        let is_slow = |check, node| matches!((check, node), (101 | 102, PEER));
+        let took = |check, node| millis(if is_slow(check, node) { 100 } else { 1 });
         let changes = probe_idle_links(took)
             .filter_map(|(check, findings)| Some((check, findings.changed.first()?.state)));
-        let (check, state) = changes.last().expect("the slow probe counts");
+        let (check, state) = changes.last().expect("the slow probes count");
         assert_eq!(state, LinkState::Good);
         assert!(INTERVAL * (check - 101) <= Duration::from_secs(180));
     }

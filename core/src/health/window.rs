@@ -6,6 +6,10 @@
 //! much longer than usual, or was never finished. When `LATE_RUN` in a row take that long, the
 //! path has become longer, and that is usual from then on.
 //!
+//! The smoothed round trip and its deviation say how the link usually is. They differ from TCP's,
+//! which set a timeout and so must follow every change at once. Here an isolated outlier is left
+//! out, and a round trip that is faster than usual never raises the deviation.
+//!
 //! Example: 99 round trips of 1 ms and one of 250 ms. The average is 3.49 ms, the 99th percentile
 //! 1 ms, and one of 100 was lost: 1 %, with 95 % confidence between 0.2 % and 5.4 %.
 
@@ -20,6 +24,10 @@ pub const WINDOW: usize = 100;
 pub(super) const RETRANSMISSION_US: u32 = 200_000;
 /// This many late round trips in a row mean a longer path, not retransmissions.
 const LATE_RUN: u32 = 8;
+/// A round trip is an outlier if it takes this much longer than usual, and four deviations longer.
+const OUTLIER_US: u32 = 5_000;
+/// An outlier counts only if it follows another one within this many round trips.
+const OUTLIER_SPAN: u8 = 25;
 /// A single stall can span two check intervals, so losses in three count as recurring.
 const RECURRING: u32 = 3;
 /// z² of a 95 % confidence interval, in ten thousandths; and z.
@@ -56,11 +64,13 @@ pub(super) struct Window {
     /// In the order in which they came, and whether they count as lost.
     ring: VecDeque<(u32, bool)>,
     lost: u32,
-    /// The smoothed round trip and its mean deviation (RFC 6298 §2), in microseconds.
+    /// The smoothed round trip and its mean deviation, in microseconds.
     smoothed: u32,
     deviation: u32,
     /// Late round trips since the last one in time.
     late_run: u32,
+    /// For how many more round trips an outlier counts.
+    outlier_span: u8,
     /// Whether a round trip was lost since the last check; `None` if none was sampled.
     is_lossy: Option<bool>,
     /// The same for the last check interval that had samples.
@@ -73,7 +83,8 @@ impl Window {
     /// Records a finished round trip.
     pub(super) fn add(&mut self, took: Duration) {
         let took = micros(took);
-        let is_late = self.has_answer() && took > self.late_after();
+        let is_late = self.has_answer() && self.exceeds_usual(took, RETRANSMISSION_US);
+        let previous = self.ring.back().map_or(took, |(previous, _)| *previous);
         self.push(took, is_late);
         self.late_run = if is_late { self.late_run + 1 } else { 0 };
         if is_late && self.late_run < LATE_RUN {
@@ -83,10 +94,23 @@ impl Window {
         if self.smoothed == 0 || is_late {
             (self.smoothed, self.deviation) = (took, took / 2);
         } else {
-            let off = self.smoothed.abs_diff(took);
-            self.deviation = self.deviation - self.deviation / 4 + off / 4;
-            self.smoothed = self.smoothed - self.smoothed / 8 + took / 8;
+            self.smooth(took, previous);
         }
+    }
+
+    fn smooth(&mut self, took: u32, previous: u32) {
+        if !self.exceeds_usual(took, OUTLIER_US) {
+            self.outlier_span = self.outlier_span.saturating_sub(1);
+        } else if core::mem::replace(&mut self.outlier_span, OUTLIER_SPAN) == 0 {
+            return;
+        }
+        let off = match took < self.smoothed {
+            // The smoothed value lags behind a link that has recovered. That gap is no jitter.
+            true => self.deviation.min(took.abs_diff(previous)),
+            false => took - self.smoothed,
+        };
+        self.deviation = self.deviation - self.deviation / 8 + off / 8;
+        self.smoothed = self.smoothed - self.smoothed / 8 + took / 8;
     }
 
     /// A round trip was not finished within this time.
@@ -114,10 +138,14 @@ impl Window {
         }
     }
 
-    /// A longer round trip counts as lost.
-    fn late_after(&self) -> u32 {
-        let spread = self.deviation.saturating_mul(4).max(RETRANSMISSION_US);
-        self.smoothed.saturating_add(spread)
+    /// Whether a round trip exceeds the smoothed one by both `margin` and four deviations.
+    fn exceeds_usual(&self, took: u32, margin: u32) -> bool {
+        took.saturating_sub(self.smoothed) > self.deviation.saturating_mul(4).max(margin)
+    }
+
+    /// Whether the last round trip that was not lost was an outlier.
+    pub(super) fn ends_with_outlier(&self) -> bool {
+        self.outlier_span == OUTLIER_SPAN
     }
 
     pub(super) fn is_empty(&self) -> bool {
