@@ -96,7 +96,7 @@ pub(super) struct Node<H> {
 type Group = Vec<Schedule>;
 
 /// The nodes that have a table.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Table {
     owner: Owner,
     /// All that have it but its owner.
@@ -105,7 +105,7 @@ struct Table {
     all: Group,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Owner {
     /// No role owns it.
     Nobody,
@@ -282,6 +282,7 @@ impl<H> Routes<H> {
         routes.any = routes.group(0..routes.nodes.len());
         routes.tables = routes.index_tables();
         routes.lost = routes.tables_lost_since(self);
+        routes.index_lost_tables();
         let compares_all = |turns| routes.compares_all(turns);
         routes.has_fast_path = routes.tables.is_empty() && !routes.any.iter().any(compares_all);
         routes
@@ -506,10 +507,23 @@ impl<H> Routes<H> {
         gone.flat_map(|it| &it.offer.tables)
             .filter_map(|(name, role)| Some((name, role.as_ref()?)))
             .chain(&before.lost)
-            .filter(|(name, role)| self.table(name).is_none() && !is_served(role))
+            .filter(|(name, role)| !self.tables.contains_key(*name) && !is_served(role))
             .take(LOST_MAX)
             .map(|(name, role)| (name.clone(), role.clone()))
             .collect()
+    }
+
+    /// Adds a row without an owner for each lost table that a live `prefix*` matches. Its writes
+    /// would otherwise go to the holder of another role.
+    fn index_lost_tables(&mut self) {
+        for (name, role) in &self.lost {
+            if self.snapshot.roles().contains_key(role)
+                && let Some(mut table) = self.table(name).cloned()
+            {
+                table.owner = Owner::Missing(role.clone());
+                self.tables.insert(name.clone(), table);
+            }
+        }
     }
 
     /// Fails if a request uses a table whose last node is gone.

@@ -1236,6 +1236,24 @@ fn requests_for_a_dead_shard_do_not_go_to_another_shard() {
 }
 
 #[test]
+fn writes_for_a_dead_shard_do_not_go_to_the_owner_of_a_wildcard() {
+    for name in ["users", "us*"] {
+        let mut table = Table::of(2);
+        let offers = [has(Some("b"), &[name]), has(Some("misspelt"), &["orders"])];
+        table.learn([offered(1, [has(Some("a"), &["*"])]), offered(2, offers)]);
+        table.learn([granted("a", 1, 5), granted("b", 2, 6)]);
+        table.learn([gone(peer(2))]);
+        table.learn([granted("a", 1, 7)]);
+        let (write, role) = (Request::write("users"), RoleName::new("b").unwrap());
+        assert_eq!(table.picked(&write, 0), Err(NoTarget::NoHolder { role }));
+        assert_eq!(table.picked(&Request::read("users"), 0), Ok(1));
+        assert_eq!(table.picked(&Request::write("orders"), 0), Ok(1));
+        table.learn([offered(1, [has(Some("a"), &["*", name])])]);
+        assert_eq!(table.picked(&write, 0), Ok(1));
+    }
+}
+
+#[test]
 fn read_of_an_unknown_table_does_not_go_to_an_owner_that_lacks_another_one() {
     let mut table = Table::of(2);
     table.learn([
