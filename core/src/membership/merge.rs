@@ -348,6 +348,9 @@ impl Membership {
         if self.joining_through != Some(from) {
             self.queue.push(node);
         }
+        if let Some(old) = known.filter(|old| old.address != member.address) {
+            self.rejoin.on_moved(node, old.address);
+        }
         let (peer, was_live) = (member.peer(), known.filter(|old| old.state.is_live()));
         self.announce_change(now, was_live, &member, &evidence);
         let is_accused = matches!(state, State::Suspect | State::Dead);

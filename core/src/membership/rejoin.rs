@@ -156,6 +156,14 @@ impl Rejoin {
         }
     }
 
+    /// A node has moved away from `address`, so another one may start there.
+    pub(super) fn on_moved(&mut self, node: NodeId, address: SocketAddr) {
+        for seed in self.seeds.iter_mut().filter(|seed| seed.address == address) {
+            seed.node.take_if(|it| *it == node);
+            self.looked_at = None;
+        }
+    }
+
     /// Whether a node has answered at the address of a seed.
     pub(super) fn is_seed(&self, node: NodeId) -> bool {
         self.seeds.iter().any(|seed| seed.node == Some(node))

@@ -345,6 +345,21 @@ fn discovered_addresses_are_tried_until_their_source_takes_them_back() {
 }
 
 #[test]
+fn seed_is_dialled_again_when_its_node_has_moved() {
+    let mut net = Net::joined(2);
+    let moved = Update {
+        address: address(9),
+        ..update(1, 2, State::Alive)
+    };
+    let machine = net.nodes.get_mut(&NodeId(2)).unwrap();
+    step(machine, net.now, Input::LinkDown { node: NodeId(1) });
+    step(machine, net.now, gossip(1, [moved].to_vec()));
+    let out = step(machine, net.now + SECOND, Input::Tick);
+    let address = address(1);
+    assert!(out.contains(&Output::Dial { address }), "{out:?}");
+}
+
+#[test]
 fn seed_is_dialled_until_every_source_has_taken_it_back() {
     let found = |source, addresses: &[u64]| Input::Discovered {
         source,
