@@ -47,6 +47,11 @@ impl History {
             self.leaders.push_back((at, *term, *leader));
         }
         if let Some((tone, text)) = describe(event) {
+            // This warning repeats every minute for weeks, and would push out all other events.
+            let repeats = matches!(event, ClusterEvent::CertificateEnds { .. });
+            if repeats && self.events.iter().any(|it| it.text == text) {
+                return;
+            }
             let is_refusal = matches!(event, ClusterEvent::PeerRefused { .. });
             self.push(at, tone, text, is_refusal);
         }
@@ -215,6 +220,17 @@ fn describe_member(event: &ClusterEvent) -> Option<(&'static str, String)> {
 mod tests {
     use super::*;
     use crate::peer_refusal::PeerRefusal;
+
+    #[test]
+    fn certificate_warning_is_kept_once_a_day() {
+        let mut history = History::default();
+        history.add(Time::ZERO, &ClusterEvent::DiskStalled);
+        for minutes in (1..30 * 24 * 60).rev() {
+            let left = std::time::Duration::from_secs(60 * minutes);
+            history.add(Time::ZERO, &ClusterEvent::CertificateEnds { left });
+        }
+        assert!(history.events.iter().map(|it| it.number).eq(1..=31));
+    }
 
     #[test]
     fn flood_of_refusals_leaves_other_events_in_the_history() {
