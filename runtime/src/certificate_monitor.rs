@@ -132,7 +132,11 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
                 );
                 continue;
             }
-            Ok(None) | Err(_) => continue,
+            Err(_) => continue,
+            Ok(None) => {
+                refused = None;
+                continue;
+            }
         };
         let reloaded = match loaded {
             Ok(identity) => {
