@@ -225,12 +225,7 @@ impl<S: Runtime> RoleHandle<S> {
     /// As [`acquired`](Self::acquired).
     pub async fn stand_by(&self) -> Result<HeldRole<S>, Error> {
         let (name, context) = (self.name()?, &self.manager.running()?.context);
-        let to_release = |view: &PublishedView| {
-            let RoleState { epoch, holder } = *view.roles.get(name)?;
-            let is_ours =
-                holder == Some(view.status.me) && !context.published.has_given_up(name, epoch);
-            (is_ours && view.must_release(name)).then_some(epoch)
-        };
+        let to_release = |view: &PublishedView| epoch_to_release(context, view, name);
         let release = async {
             loop {
                 let epoch = self.when(to_release).await?;
@@ -505,10 +500,21 @@ impl<S: Runtime> HeldRole<S> {
     /// A role that is placed on the leader stays here until leadership has moved. If the future is
     /// dropped before that, the next leader takes an exclusive role only after its lease.
     ///
+    /// A draining node releases an exclusive role after any error, because it may not act on the
+    /// role again. If you drop the future there, call [`stand_by`](RoleHandle::stand_by) next.
+    ///
     /// # Errors
     /// As [`switch_over`](RoleHandle::switch_over).
     pub async fn hand_over(self, to: NodeId) -> Result<Epoch, Error> {
-        self.role.move_to(to, Some(self.epoch)).await
+        let moved = self.role.move_to(to, Some(self.epoch)).await;
+        if moved.is_err()
+            && let Ok(context) = self.role.manager.context()
+            && let Some(view) = context.published.view()
+            && epoch_to_release(context, &view, &self.name) == Some(self.epoch)
+        {
+            let _repeated_in_the_background = self.release().await;
+        }
+        moved
     }
 }
 
@@ -518,6 +524,17 @@ fn is_holder<S: Runtime>(context: &NodeContext<S>, role: &RoleName, epoch: Epoch
         let holder = Some(view.status.me);
         view.roles.get(role) == Some(&RoleState { epoch, holder })
     })
+}
+
+/// The epoch of an exclusive role that this node holds while it drains, and has not given up.
+fn epoch_to_release<S: Runtime>(
+    context: &NodeContext<S>,
+    view: &PublishedView,
+    role: &RoleName,
+) -> Option<Epoch> {
+    let RoleState { epoch, holder } = *view.roles.get(role)?;
+    let is_ours = holder == Some(view.status.me) && !context.published.has_given_up(role, epoch);
+    (is_ours && view.must_release(role)).then_some(epoch)
 }
 
 /// Proposes to release a role until this node has applied the end of `epoch`.

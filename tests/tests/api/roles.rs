@@ -28,6 +28,7 @@ on_both_runtimes!(
     exclusive_role_on_the_leader_is_handed_over_without_waiting_for_its_lease,
     hand_over_of_a_revoked_role_ends_the_wait_for_its_lease,
     draining_node_releases_an_exclusive_role_while_it_stands_by,
+    draining_node_releases_an_exclusive_role_when_its_hand_over_fails,
     role_stays_with_its_dead_holder_until_a_pause_ends,
     node_takes_roles_again_after_the_end_of_its_drain,
     new_role_goes_to_the_most_advanced_node,
@@ -267,6 +268,25 @@ async fn draining_node_releases_an_exclusive_role_while_it_stands_by<S: Runtime>
         }
     };
     or(stands_by, granted_twice).await;
+}
+
+async fn draining_node_releases_an_exclusive_role_when_its_hand_over_fails<S: Runtime>() {
+    for placement in [Placement::Leader, Placement::Voter] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let all = three::<S>(&TestCluster::new(directory.path()).with_stable_leader()).await;
+        let role = all[0].role(ROLE);
+        let created = role.create_with(placement, |spec| spec.exclusive = true);
+        created.await.expect("a quorum decides");
+        let old = &all[holder(&all).await];
+        let held = acquired(old).await;
+        let hand_over = async {
+            held.lost().await;
+            held.hand_over(NodeId(9))
+                .await
+                .expect_err("it is no member");
+        };
+        assert_eq!(zip(old.drain(TIMEOUT), hand_over).await.0, Ok(()));
+    }
 }
 
 async fn role_stays_with_its_dead_holder_until_a_pause_ends<S: Runtime>() {
