@@ -321,14 +321,17 @@ async fn until_replaced_and_silent<S: Runtime>(
     node: NodeId,
     epoch: Epoch,
 ) {
-    let (mut received, mut ignored) = (None, 0);
+    let (mut peer, mut received, mut ignored) = (None, None, 0);
     while ignored < PROBES {
         context.runtime.sleep(context.election_timeout).await;
         let has_moved = context.published.view().is_some_and(|view| {
             let epochs = || view.roles.values().map(|it| it.epoch);
             epochs().all(|it| it != epoch) && epochs().any(|it| it > epoch)
         });
-        if has_moved && let Some(peer) = context.directory.connected(node) {
+        // The silence may end the connection, too. Without any connection the request is unsent,
+        // and its own error lets the caller retry.
+        peer = context.directory.connected(node).or(peer);
+        if has_moved && let Some(peer) = &peer {
             let now = Some(peer.link_stats().bytes_received);
             ignored = if now == received { ignored + 1 } else { 0 };
             received = now;

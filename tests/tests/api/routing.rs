@@ -473,16 +473,27 @@ async fn reported_load_reaches_the_router_of_another_node() {
 /// second request before its timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_to_a_replaced_holder_ends_only_if_that_node_is_silent() {
+    request_to_a_replaced_holder(Duration::from_secs(600)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_to_a_replaced_holder_also_ends_if_its_connection_times_out() {
+    request_to_a_replaced_holder(Duration::from_secs(4)).await;
+}
+
+async fn request_to_a_replaced_holder(idle_timeout: Duration) {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
     let start = |node| {
-        let builder = cluster.node::<TokioRuntime>(node, 3).configure(|config| {
-            config.membership.probe_interval = Duration::from_secs(60);
-            config.transport.idle_timeout = Duration::from_secs(600);
-            config.transport.retry_interval = Duration::from_secs(60);
-            config.raft.election_timeout_min = Duration::from_secs(1);
-            config.raft.election_timeout_max = Duration::from_secs(2);
-        });
+        let builder = cluster
+            .node::<TokioRuntime>(node, 3)
+            .configure(move |config| {
+                config.membership.probe_interval = Duration::from_secs(60);
+                config.transport.idle_timeout = idle_timeout;
+                config.transport.retry_interval = Duration::from_secs(60);
+                config.raft.election_timeout_min = Duration::from_secs(1);
+                config.raft.election_timeout_max = Duration::from_secs(2);
+            });
         async {
             let manager = builder.role(primary(), Placement::Leader).build().await;
             let manager = manager.expect("a node");
