@@ -397,7 +397,7 @@ pub enum Error {
     },
     /// This node cannot leave, because another member lacks one of its replicated states on disk
     /// and is not fetching it or cannot store it, or because no other voter is alive to confirm
-    /// that it has it.
+    /// that it has it. Without a quorum, no member can confirm that either.
     #[error("{node} may lack the replicated state `{name}` that this node would take away")]
     StateMissing {
         /// The name of the replicated state.

@@ -317,7 +317,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// next start applies the rest. This waits 10 s for that. If a method of the state takes
     /// longer, do not open its files again before the state is dropped. After this, only
     /// [`Replicated`](crate::Replicated) handles keep a state open, including those that you have
-    /// moved into a participant or an `answer` function.
+    /// moved into a participant or an `answer` function. This does not wait for a `read` of a
+    /// snapshot that another node fetches: that reader is dropped when the `read` returns.
     pub async fn shutdown(&self) {
         let Some(running) = self.running_or_stopped() else {
             return;

@@ -204,8 +204,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::Refused`] with `Refusal::StillVotes` when no node could replace this voter within
     /// `membership.leave_timeout`, and with `Refusal::OnlyBridge` when the other voters reach each
     /// other only through this node. It then stays a member, and counts as dead if you stop it
-    /// anyway. [`Error::StateMissing`] when another member cannot get a state on disk. [`Error`]
-    /// when the node is not running.
+    /// anyway. [`Error::StateMissing`] when another member cannot get a state on disk, or cannot
+    /// confirm it for lack of a quorum. [`Error`] when the node is not running.
     pub async fn leave(&self) -> Result<(), Error> {
         let context = self.context()?;
         yield_on_error::<S, _, _>(transfer::until_others_hold(context).await).await?;

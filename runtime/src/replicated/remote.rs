@@ -503,7 +503,7 @@ impl<S: Runtime> Requests<S> {
             }
             let is_not_served = matches!(
                 error,
-                Error::NotServed { .. } | Error::Refused(Refusal::Left)
+                Error::NotServed { .. } | Error::StateHalted { .. } | Error::Refused(Refusal::Left)
             );
             let is_busy = matches!(
                 error,
@@ -517,7 +517,9 @@ impl<S: Runtime> Requests<S> {
                 false => PAUSE,
             };
             if runtime.now() + needed >= end() {
-                return Err(match is_sent && self.is_write {
+                // A halt says "perhaps done", too, and has the reason.
+                let has_halted = matches!(error, Error::StateHalted { .. });
+                return Err(match is_sent && self.is_write && !has_halted {
                     true => Error::Refused(Refusal::Unknown),
                     false => error,
                 });
@@ -542,8 +544,7 @@ impl<S: Runtime> Requests<S> {
                     || is_forgotten
                     || is_busy
                     || is_not_served
-                    || has_hung
-                    || matches!(error, Error::StateHalted { .. });
+                    || has_hung;
                 self.access.leave(client, is_useless, is_late);
             }
         }

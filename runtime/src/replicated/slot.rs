@@ -178,7 +178,7 @@ impl Slot {
     fn accepts_commands(&self) -> Result<(), Error> {
         match self.error() {
             Some(error) => Err(error),
-            None if self.unapplied.load(Ordering::Relaxed) > UNAPPLIED_MAX => {
+            None if self.unapplied.load(Ordering::Relaxed) > UNAPPLIED_MAX && !self.is_closed() => {
                 Err(Error::Refused(Refusal::Busy))
             }
             None => Ok(()),
@@ -328,7 +328,14 @@ impl Slot {
         has_room: impl Fn(Ready) -> bool,
     ) -> Option<(Commands, Sent)> {
         let commands = &mut lock(&self.waiting).commands;
-        has_room(commands.ready()?).then(|| commands.next(now))?
+        has_room(self.ready(commands)?).then(|| commands.next(now))?
+    }
+
+    /// The kind of the next entry, if it may be proposed. None may during a fetch: the fetched
+    /// state could include the entry without its replies.
+    fn ready(&self, commands: &commands::Waiting) -> Option<Ready> {
+        let is_missing = self.is_missing.load(Ordering::Relaxed);
+        commands.ready().filter(|_| !is_missing)
     }
 
     /// The task has got to the result of such an entry; true if the driver must be told. At a
@@ -369,7 +376,7 @@ impl Slot {
         let mut waiting = lock(&self.waiting);
         waiting.are_commands_announced = !waiting.commands.is_empty();
         waiting.are_reads_announced = !waiting.reads.is_empty();
-        (waiting.commands.ready(), waiting.are_reads_announced)
+        (self.ready(&waiting.commands), waiting.are_reads_announced)
     }
 
     /// Passes work on to the task.
@@ -511,6 +518,20 @@ mod tests {
         let (_, sent) = slot.next_commands(Time::ZERO, |_| true).expect("a batch");
         slot.close();
         assert!(!slot.on_end(Time::ZERO, sent, true, Duration::MAX));
+    }
+
+    fn add_command(slot: &Slot) -> Result<bool, Error> {
+        let caller = Caller::new(oneshot::channel().0, Time::ZERO, Duration::MAX);
+        slot.add_command(&Conditions::default(), b"x", caller, 1024)
+    }
+
+    #[test]
+    fn backlog_of_a_stopped_node_does_not_invite_a_retry() {
+        let slot = Slot::new(MachineName::new("accounts").expect("a name"));
+        slot.unapplied.store(UNAPPLIED_MAX + 1, Ordering::Relaxed);
+        assert_eq!(add_command(&slot), Err(Refusal::Busy.into()));
+        slot.close();
+        assert_eq!(add_command(&slot), Ok(true), "it finds the driver gone");
     }
 
     #[test]

@@ -244,9 +244,10 @@ impl<M: StateMachine> Task<M> {
                 let served = self.slot.turns.until_nobody_waits();
                 let _late = context.runtime.within(READERS_TURN, served).await;
             }
-            self.slot
-                .is_missing
-                .store(missing.is_some(), Ordering::Relaxed);
+            let is_missing = &self.slot.is_missing;
+            if is_missing.swap(missing.is_some(), Ordering::Relaxed) {
+                self.slot.announce(&context);
+            }
             if let Some(reason) = halted {
                 let name = self.slot.name.clone();
                 let halted = ClusterEvent::StateHalted { name, reason };

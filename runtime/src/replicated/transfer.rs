@@ -413,7 +413,7 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 ///
 /// # Errors
 /// [`Error::StateMissing`] when one neither holds a state nor fetches it, cannot store it, or none
-/// is alive. Those of [`until_members_are_known`].
+/// is alive, or there is no quorum. Those of [`until_members_are_known`].
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Result<(), Error> {
@@ -440,6 +440,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 context.runtime.sleep(ASK_AGAIN).await;
             }
             let (mut holders, mut refused) = (BTreeSet::new(), None);
+            let mut had_quorum = context.runtime.now();
             while let Some(next) = next_to_hold(context, &holders) {
                 let Err(error) = holds(context, next, &slot).await else {
                     holders.insert(next);
@@ -449,7 +450,13 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 let (_, since) = refused.filter(|(it, _)| *it == next).unwrap_or((next, now));
                 let is_fetching = is_fetching(&error);
                 refused = Some((next, if is_fetching { now } else { since }));
-                if cannot_store(&error) || !is_fetching && now.since(since) >= APPLY_TIMEOUT {
+                if view().is_some_and(|it| it.status.has_quorum) {
+                    had_quorum = now;
+                }
+                // Without a quorum, no member can confirm that its state is current.
+                let is_late = now.since(since) >= APPLY_TIMEOUT
+                    || now.since(since.max(had_quorum)) >= context.leave_timeout;
+                if cannot_store(&error) || !is_fetching && is_late {
                     let (name, node) = (slot.name.clone(), next.node);
                     return Err(Error::StateMissing { name, node });
                 }

@@ -2414,3 +2414,57 @@ async fn shutdown_drops_a_state_on_disk_that_the_host_does_not_hold() {
     tokio::join!(node.shutdown(), slow_command);
     assert!(committed.is_closed(), "the state is still open");
 }
+
+/// A fetched state may include these commands, but would have only the reply to the last one.
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_stay_out_of_the_log_while_their_node_fetches_the_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let one = StateNode::start(&cluster, 1, false, None).await;
+    let two = StateNode::start(&cluster, 2, false, Some(&one)).await;
+    let three = StateNode::start(&cluster, 3, false, Some(&one)).await;
+    one.gate.close();
+    two.gate.close();
+    let count = three.fall_behind([&one, &two]).await;
+    let three = StateNode::start(&cluster, 3, false, Some(&one)).await;
+    let fetched = with_timeout(&runtime, "the state", three.has_fetched.recv()).await;
+    fetched.expect("the state lives");
+    let state = three.state.within(TIMEOUT);
+    let mut applied = Box::pin(state.apply(()));
+    assert_eq!(poll_once(&mut applied).await, None);
+    // The command would be in the log before the second of these.
+    for _ in 0..2 {
+        let later = three.manager.propose(Command::Barrier).await;
+        assert!(later.is_ok(), "{later:?}");
+    }
+    assert_eq!(one.count().await, count);
+    three.gate.close();
+    assert_eq!(applied.await, Ok(count + 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leave_with_a_state_on_disk_fails_soon_without_a_quorum() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three_unjoined(&TestCluster::new(directory.path())).await;
+    for node in &all {
+        let seeds = Vec::from_iter(all[0].local_addr());
+        node.join_cluster(seeds).await.expect("it joins");
+        open_large(node).await.apply(()).await.expect("decided");
+    }
+    quorate_tests::cluster::members(&all[1], 3).await;
+    all[0].shutdown().await;
+    let left = with_timeout(&TokioRuntime::default(), "the leave", all[1].leave()).await;
+    assert!(matches!(left, Err(Error::StateMissing { .. })), "{left:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_learns_why_a_state_has_halted_on_all_nodes() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let _catalog = node.replicated::<Catalog>("c").await.expect("it runs");
+    let remote = remote::<_, Catalog>(&cluster, &node).await;
+    let error = remote.apply(Ddl::Fail).await.expect_err("it panics");
+    assert!(matches!(error, Error::StateHalted { .. }), "{error:?}");
+    assert!(error.may_have_happened());
+}
