@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::{NodeId, Term};
@@ -14,6 +15,9 @@ use crate::event::ClusterEvent;
 const EVENTS_MAX: usize = 200;
 /// How many of them may be refusals of peers, which any host on the network can cause.
 const REFUSALS_MAX: usize = 50;
+/// Some warnings repeat as long as their cause lasts, and would push out all other events. One gets
+/// a new entry only after this much silence.
+const REPEAT_GAP: Duration = Duration::from_secs(90);
 /// Leaders that are kept.
 const LEADERS_MAX: usize = 64;
 
@@ -27,6 +31,7 @@ pub(super) struct Entry {
     pub(super) tone: &'static str,
     pub(super) text: String,
     is_refusal: bool,
+    repeated_at: Time,
 }
 
 /// The latest events and leaders, the oldest first.
@@ -47,9 +52,17 @@ impl History {
             self.leaders.push_back((at, *term, *leader));
         }
         if let Some((tone, text)) = describe(event) {
-            // This warning repeats every minute for weeks, and would push out all other events.
-            let repeats = matches!(event, ClusterEvent::CertificateEnds { .. });
-            if repeats && self.events.iter().any(|it| it.text == text) {
+            let repeats = matches!(
+                event,
+                ClusterEvent::CertificateEnds { .. }
+                    | ClusterEvent::DiskStalled
+                    | ClusterEvent::Incompatible { .. }
+            );
+            if repeats
+                && let Some(first) = self.events.iter_mut().rfind(|it| it.text == text)
+                && at.since(first.repeated_at) < REPEAT_GAP
+            {
+                first.repeated_at = at;
                 return;
             }
             let is_refusal = matches!(event, ClusterEvent::PeerRefused { .. });
@@ -65,6 +78,7 @@ impl History {
             tone,
             text,
             is_refusal,
+            repeated_at: at,
         };
         let mut refusals = (0..self.events.len()).filter(|it| self.events[*it].is_refusal);
         if let Some(oldest) = refusals.next().filter(|_| is_refusal)
@@ -222,14 +236,18 @@ mod tests {
     use crate::peer_refusal::PeerRefusal;
 
     #[test]
-    fn certificate_warning_is_kept_once_a_day() {
+    fn repeated_warning_gets_one_entry_until_it_changes_or_pauses() {
         let mut history = History::default();
-        history.add(Time::ZERO, &ClusterEvent::DiskStalled);
-        for minutes in (1..30 * 24 * 60).rev() {
-            let left = std::time::Duration::from_secs(60 * minutes);
-            history.add(Time::ZERO, &ClusterEvent::CertificateEnds { left });
+        let minutes = |count: u64| Duration::from_secs(60 * count);
+        for minute in 1..30 * 24 * 60 {
+            let (at, left) = (Time::ZERO + minutes(minute), minutes(30 * 24 * 60 - minute));
+            history.add(at, &ClusterEvent::CertificateEnds { left });
+            if minute != 1000 {
+                history.add(at, &ClusterEvent::DiskStalled);
+            }
         }
-        assert!(history.events.iter().map(|it| it.number).eq(1..=31));
+        let numbers = history.events.iter().map(|it| it.number);
+        assert!(numbers.eq(1..=32), "one for each day, and two stalls");
     }
 
     #[test]
