@@ -677,6 +677,16 @@ async fn restart_takes_only_the_named_node_and_level_rises_after_the_upgrade() {
     cluster.ask_until("level", "--raise 2", is_raised).await;
 }
 
+/// After a restart without a leader, a node knows only the level of its last snapshot.
+#[tokio::test]
+async fn level_is_only_a_lower_bound_without_a_quorum() {
+    let cluster = Cluster::new(2).await;
+    cluster.nodes[1].shutdown().await;
+    wait_for_status(&cluster.nodes[0], |it| (!it.has_quorum).then_some(())).await;
+    let text = cluster.ask("level", "").await.expect_err("no quorum");
+    assert!(text.contains("or a higher one"), "{text}");
+}
+
 #[tokio::test]
 async fn shown_configuration_reads_back_and_completion_knows_the_commands() {
     let directory = tempfile::tempdir().expect("a directory");

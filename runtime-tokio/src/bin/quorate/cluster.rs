@@ -617,10 +617,18 @@ pub(crate) async fn level(options: &LevelOptions) -> Result<Report> {
     let client = options.target.connect().await?;
     if let Some(to) = options.raise.map(Level) {
         decide(&client, control::Command::RaiseLevel { to }).await?;
+    }
+    // A restarted node has the level of its snapshot until a leader confirms the later entries.
+    let has_quorum = until(&client, Duration::from_secs(2), |it| it.has_quorum).await?;
+    if has_quorum {
         catch_up(&client).await?;
     }
     let status = client.status().await?;
     let (Level(level), Level(newest)) = (status.level, status.levels.max);
+    if !has_quorum {
+        let why = "without a quorum, this node cannot tell";
+        return Err(format!("level {level} or a higher one is in force: {why}").into());
+    }
     let text = format!(
         "level {level} is in force; {} knows {newest}\n",
         status.me.node
