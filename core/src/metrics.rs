@@ -15,6 +15,8 @@ metrics! {
         members_unreachable: Gauge in Topology,
         /// Nodes that vote, as of the end of the log.
         voters: Gauge in Raft,
+        /// Voters missing from the member list, such as dead ones after a restart of all nodes.
+        voters_unknown: Gauge in Raft,
         /// The term of this node.
         term: Gauge in Raft,
         /// 1 while this node leads.

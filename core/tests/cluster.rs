@@ -545,3 +545,16 @@ fn request_is_a_retry_where_it_is_pending_and_everywhere_once_applied() {
     assert_eq!(retries(&cluster, 1), [true, true]);
     assert_eq!(retries(&cluster, 2), [false, false]);
 }
+
+#[test]
+fn voter_that_does_not_return_after_a_full_restart_shows_in_the_metrics() {
+    let mut cluster = formed_cluster(3, 1);
+    let unknown = |c: &Cluster| c.node(1).view().metrics().voters_unknown;
+    assert_eq!(unknown(&cluster), 0);
+    (1..=3).for_each(|node| cluster.kill(node));
+    (1..=2).for_each(|node| cluster.start(node));
+    let seeds = vec![address(1)];
+    cluster.command(2, Command::Join { seeds });
+    cluster.run_for(10_000);
+    assert_eq!(unknown(&cluster), 1);
+}

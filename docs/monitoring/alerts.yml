@@ -19,7 +19,7 @@ groups:
           summary: "no node leads with a majority, or none answers: nothing can be decided"
           runbook: docs/operations.md#quoratenoquorum
       - alert: QuorateMemberDead
-        expr: max by (job) (quorate_topology_members{state="dead"}) > 0
+        expr: max by (job) (quorate_topology_members{state="dead"}) > 0 or max by (job) (quorate_raft_voters_unknown) > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -77,6 +77,16 @@ tests:
       - expr: 'count(ALERTS{alertname="QuorateCertificateEnds", alertstate="firing"})'
         eval_time: 15m
         exp_samples: [{ value: 1, labels: "{}" }]
+  - name: a voter does not return after all nodes have restarted
+    interval: 30s
+    input_series:
+      - { series: 'quorate_topology_members{job="quorate", instance="n1", state="dead"}', values: "0x40" }
+      - { series: 'quorate_raft_voters_unknown{job="quorate", instance="n1"}', values: "1x40" }
+      - { series: 'quorate_raft_voters_unknown{job="healthy", instance="n2"}', values: "0x40" }
+    promql_expr_test:
+      - expr: 'count(ALERTS{alertname="QuorateMemberDead", alertstate="firing"})'
+        eval_time: 15m
+        exp_samples: [{ value: 1, labels: "{}" }]
   - name: one node follows no leader
     interval: 30s
     input_series:

@@ -63,6 +63,7 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let node = self.node;
+        let is_unknown = |voter: &NodeId| !node.membership.knows(*voter);
         Metrics {
             membership: node.membership.stats(),
             gossip: node.gossip.stats(),
@@ -74,6 +75,7 @@ impl<'a> View<'a> {
             members_unreachable: node.health.unreachable().len() as u64,
             peer_faults: node.faults.count(),
             voters: node.raft.voters().iter().count() as u64,
+            voters_unknown: node.raft.voters().iter().filter(is_unknown).count() as u64,
             term: node.raft.soft_state().term.0,
             is_leader: u64::from(node.raft.soft_state().role == Role::Leader),
             has_quorum: u64::from(node.raft.has_quorum(node.now) && !node.raft.is_rebuilding()),
