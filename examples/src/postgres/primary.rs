@@ -451,16 +451,14 @@ impl Node {
                     && let Some(to) = self.successor(None, &waiting.logged).await
                 {
                     log!("PostgreSQL has ended, and {to} replaces it");
-                    self.stop_for_successor(to, &waiting.logged).await?;
+                    self.report_stop().await;
                     return Ok(Some(to));
                 }
                 if self.has_replaced_data(&decided).await {
                     return Err(REPLACED.into());
                 }
                 log!("PostgreSQL has ended, and starts again");
-                let until = self.until(held).ok_or("the role is lost")?;
-                self.server.start(Some(until)).await?;
-                waiting.started = Instant::now();
+                self.start_again(held, &mut waiting).await?;
             }
             let order = decided.orders.get(&self.me);
             if order.is_some() {
@@ -471,17 +469,21 @@ impl Node {
                 None | Some(Order::Reinitialise) => {}
                 Some(Order::SwitchOver(to)) => {
                     if let Some(to) = self.successor(*to, &waiting.logged).await {
-                        self.stop_for_successor(to, &waiting.logged).await?;
-                        return Ok(Some(to));
+                        if self.stop_for_successor(to, held, &waiting.logged).await? {
+                            self.report_stop().await;
+                            return Ok(Some(to));
+                        }
+                        log!("no switchover: {to} may lack the end of the WAL");
+                        self.start_again(held, &mut waiting).await?;
                     }
                 }
                 Some(Order::Restart) => {
                     self.shorten_stop().await;
-                    self.server.end_logical_replication().await?;
+                    if let Err(error) = self.server.end_logical_replication().await {
+                        log!("{error}");
+                    }
                     self.without_dead_standbys(self.server.stop()).await;
-                    let until = self.until(held).ok_or("the role is lost")?;
-                    self.server.start(Some(until)).await?;
-                    waiting.started = Instant::now();
+                    self.start_again(held, &mut waiting).await?;
                 }
             }
             let updated = self.update_standbys(held.epoch(), &mut waiting);
@@ -494,6 +496,13 @@ impl Node {
                 () = sleep(TICK) => {}
             }
         }
+    }
+
+    async fn start_again(&self, held: &Held, waiting: &mut Waiting) -> Result<(), Failure> {
+        let until = self.until(held).ok_or("the role is lost")?;
+        self.server.start(Some(until)).await?;
+        waiting.started = Instant::now();
+        Ok(())
     }
 
     /// Who gets the role from this node. Logs why none does.
@@ -524,6 +533,12 @@ impl Node {
         let voters = self.manager.status().await?.voters;
         let mut statuses = self.statuses().await;
         statuses.retain(|it| refusal(it.node).is_none());
+        if primary == self.me
+            && self.server.accepts()
+            && let Ok(streaming) = self.server.standbys_at(0).await
+        {
+            statuses.retain(|it| streaming.contains(&it.node.to_string()));
+        }
         let fit = statuses.iter().filter(|it| {
             let is_wanted = wanted.is_none_or(|wanted| wanted == it.node);
             let is_asynchronous = self.config.synchronous == Synchronous::Off;
@@ -533,27 +548,39 @@ impl Node {
         });
         let fit = fit.map(|it| (it.node, it.tags.priority(), it.position));
         best_successor(fit, &voters).ok_or_else(|| match wanted {
-            Some(node) => format!("{node} is not running, or is not a synchronous standby").into(),
+            Some(node) => {
+                format!("{node} is not streaming, or is not a synchronous standby").into()
+            }
             None => "there is no standby that may be promoted and is up to date".into(),
         })
     }
 
+    /// Stops PostgreSQL. Returns false if `to` may lack some of its WAL after that.
     async fn stop_for_successor(
         &self,
         to: NodeId,
+        held: &Held,
         synchronous: &BTreeSet<NodeId>,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         if self.server.runs() {
             self.shorten_stop().await;
             let names = synchronous.iter().chain([&to]).map(NodeId::to_string);
-            let names = names.collect();
-            let stop = self.server.stop_quickly(&names);
+            let (names, mut have_all) = (names.collect(), false);
+            let stop = async { have_all = self.server.stop_quickly(&names).await };
             self.without_dead_standbys(stop).await;
+            if have_all {
+                return Ok(true);
+            }
         } else {
             self.server.stop_unmanaged().await?;
         }
-        self.report_stop().await;
-        Ok(())
+        // After a crash the end is unknown, and the rules of a failover apply.
+        let Ok(end) = self.server.end().await else {
+            return Ok(true);
+        };
+        // An orderly stop waits only for the standbys that stay connected.
+        let theirs = self.ask(to, held.epoch()).await;
+        Ok(theirs.is_ok_and(|it| it.position.is_some_and(|(_, bytes)| bytes >= end)))
     }
 
     /// Runs `stop`, and meanwhile terminates the WAL senders of dead nodes. An orderly stop would

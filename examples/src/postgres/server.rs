@@ -461,8 +461,8 @@ impl Server {
 
     /// Stops a primary as soon as the named standbys have all its WAL. An orderly shutdown takes
     /// ten times as long and blocks writes meanwhile, so it is only the fallback if they do not
-    /// catch up.
-    pub(crate) async fn stop_quickly(&self, standbys: &BTreeSet<String>) {
+    /// catch up. Returns whether they did.
+    pub(crate) async fn stop_quickly(&self, standbys: &BTreeSet<String>) -> bool {
         self.order("hold").await;
         let received = async {
             let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
@@ -481,6 +481,7 @@ impl Server {
         let have_all = matches!(timeout(HANDOVER, received).await, Ok(Ok(())));
         self.order(["stop", "kill"][usize::from(have_all)]).await;
         self.ended().await;
+        have_all
     }
 
     /// Stops one that somebody else has started, or an earlier run of this program.
