@@ -242,16 +242,18 @@ impl Database {
         copy.fence(held.epoch())?;
         let mut events = self.manager.subscribe_to_events();
         let mut bytes_per_ms = COPY_BYTES_PER_MS;
+        let mut failures = BTreeMap::<NodeId, u64>::new();
         loop {
             copy.own(Some((held.epoch(), copies.clone())));
             let mut members = self.manager.get_cluster_members().await?;
             members.retain(|it| it.state.is_live());
             let is_live = |node: &NodeId| members.iter().any(|it| it.node == *node);
             let mut next: Vec<NodeId> = copies.iter().copied().filter(is_live).collect();
-            // The node with the fewest tables.
+            // The node with the fewest tables, unless it has failed to store this one.
             let fits = |it: &&Member| !it.is_witness && !copies.contains(&it.node);
             let nodes = members.iter().filter(fits);
-            let load = |it: &Catalog| nodes.min_by_key(|node| (it.load(node.node), node.node));
+            let rank = |it: &Catalog, node| (failures.get(&node).copied(), it.load(node), node);
+            let load = |it: &Catalog| nodes.min_by_key(|member| rank(it, member.node));
             let new = self.catalog.read_local(load)?;
             if next == copies && (copies.len() >= COPIES || new.is_none()) {
                 tokio::select! {
@@ -261,7 +263,7 @@ impl Database {
             }
             let new = new.filter(|_| next == copies);
             // There are no writes until it is certain who has copies.
-            let _quiet = copy.quiet().await?;
+            let quiet = copy.quiet().await?;
             copy.own(None);
             if let Some(new) = new {
                 let file = copy.bytes()?;
@@ -278,7 +280,14 @@ impl Database {
                     continue;
                 };
                 bytes_per_ms = COPY_BYTES_PER_MS;
-                sent?;
+                if let Err(error) = sent {
+                    eprintln!("{}: table {name}: {error}", self.me());
+                    *failures.entry(new.node).or_default() += 1;
+                    copy.own(Some((held.epoch(), copies.clone())));
+                    drop(quiet);
+                    sleep(Duration::from_millis(PAUSE_MAX_MS)).await;
+                    continue;
+                }
                 next.push(new.node);
             }
             copies = self.place(table, held.epoch(), next).await?;

@@ -186,8 +186,9 @@ fn translate_cast(cast: &mut Expr) {
         (Type::INT8 | Type::FLOAT8, _) => Expr::Nested(Box::new(cast.clone())),
         (Type::BOOL, Some("'t'" | "'true'" | "'yes'" | "'on'" | "'1'")) => truth(true),
         (Type::BOOL, Some("'f'" | "'false'" | "'no'" | "'off'" | "'0'")) => truth(false),
+        _ if is_any(&["CHAR", "TEXT"]) && !is_any(&["["]) => Expr::Nested(Box::new(cast.clone())),
         _ if is_operator => Expr::clone(expr),
-        _ if is_any(&["CHAR", "TEXT", "BLOB", "BOOL"]) => return,
+        _ if is_any(&["BLOB", "BOOL"]) => return,
         _ => Expr::Nested(expr.clone()),
     };
 }
@@ -705,6 +706,7 @@ mod tests {
             "101::numeric / 2 = 50.5",
             "'TRUE'::boolean AND NOT CAST('off' AS boolean)",
             "CAST(1 + 1 AS text) = '2'",
+            "(1 + 1)::text = '2' AND 10::character varying(5) < 2::text",
             "NOT CAST(true OR true AS boolean) IS NULL",
         ] {
             let sql = parse(&format!("SELECT {condition}")).unwrap()[0].to_string();
