@@ -347,7 +347,7 @@ mod tests {
         let accused = Notice::Member(MemberEvent::Suspected { peer, evidence });
         let told = notice(&accused, Some(NodeId(5)));
         assert_eq!(told.what, "suspects n3#1");
-        assert_eq!(told.why, "accused by n2, heard from n5");
+        assert_eq!(told.why, "accused by n2, on a message from n5");
     }
 
     #[test]

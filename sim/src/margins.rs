@@ -5,7 +5,7 @@
 //! and `expect gap <= 500ms` is met whatever the crash does.
 
 use crate::checkers::Checkers;
-use crate::expect::{Claim, Count, Expectation, When};
+use crate::expect::{Claim, Compare, Count, Expectation, When};
 use crate::plan::{Fault, Hostile, NodeCommand, Plan, Who};
 use crate::span::Span;
 
@@ -67,9 +67,16 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
     warnings
 }
 
-/// Whether an expectation says that nothing happens, but only `within` a time.
+/// Whether an expectation says that nothing or little happens, but only `within` a time.
 fn is_met_at_once(expectation: &Expectation) -> bool {
-    let is_negative = matches!(expectation.claim, Claim::SameLeader | Claim::Never(..));
+    let is_negative = matches!(
+        expectation.claim,
+        Claim::SameLeader
+            | Claim::Never(..)
+            | Claim::Gap(Compare::AtMost | Compare::Below, _)
+            | Claim::Count(_, Compare::AtMost | Compare::Below, _)
+            | Claim::Count(_, Compare::Equal, 0)
+    );
     is_negative && matches!(expectation.when, When::Within(_))
 }
 

@@ -393,6 +393,20 @@ fn run_warns_of_an_expectation_that_cannot_fail_and_of_a_hostile_voter() {
     let out = printed(text, &["--quiet"]);
     assert!(out.contains("is met by its first moment"), "{out}");
     assert!(out.contains("may hit a voter"), "{out}");
+    for claim in ["gap <= 9s", "deaths 0", "terms < 5"] {
+        let out = printed(&format!("expect {claim} within 5s"), &["--quiet"]);
+        assert!(out.contains("is met by its first moment"), "{out}");
+    }
+}
+
+#[test]
+fn write_is_not_lost_while_a_restarted_node_has_it_but_is_if_only_a_stale_node_runs() {
+    let crash = "at 5s crash all\nat 7s restart";
+    let kept = format!("nodes 3\n{crash} all\nexpect acknowledged lost 0 for 1s");
+    let stale = format!("nodes 3\nat 3s isolate n1\n{crash} n1\nexpect lost > 0 by 8s");
+    for text in [kept, stale] {
+        assert!(!printed(&text, &["--quiet"]).contains("UNMET"));
+    }
 }
 
 #[test]
@@ -613,6 +627,7 @@ fn why_says_that_a_node_without_a_leader_is_down() {
     let at = |moment| text(&sim(&["why", &plan, "n1", "no-leader", "--at", moment]));
     assert!(at("5s").contains("n1 is down at that moment: its process ended at 4s"));
     assert!(!at("9.2s").contains("n1 is down"));
+    assert!(at("9s").contains("n1  former leader"), "{}", at("9s"));
 }
 
 #[test]

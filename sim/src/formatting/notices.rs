@@ -313,7 +313,9 @@ fn of_member_event(event: &MemberEvent, from: Option<NodeId>) -> Change {
     };
     if let Some(from) = from {
         let comma = if change.why.is_empty() { "" } else { ", " };
-        change.why.push_str(&format!("{comma}heard from {from}"));
+        change
+            .why
+            .push_str(&format!("{comma}on a message from {from}"));
     }
     change
 }

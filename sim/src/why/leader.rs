@@ -135,15 +135,21 @@ impl Explanation<'_> {
     }
 
     /// Adds the node's last heartbeat up to `begun`, and what happened to the leader that sent it.
-    /// If the node has led since then, adds its own step down instead.
+    /// If the node has led since then, adds its own step down instead, or its election if it
+    /// crashed as the leader.
     fn add_former_leader(&mut self, begun: usize, number: usize, node: NodeId) {
         let steps_down = |it: &TraceEvent| changes_role(it, |from, _| from == Role::Leader);
         let had_leader = |it: &TraceEvent| is_append(it) || steps_down(it);
         let last = self.last(begun + 1, |it| it.node == Some(node) && had_leader(it));
+        let wins = |it: &TraceEvent| changes_role(it, |_, to| to == Role::Leader);
+        let last = last.max(self.last(begun, |it| it.node == Some(node) && wins(it)));
         if let Some(own) = last.filter(|last| !is_append(&self.record.all[*last])) {
             self.add(own, "former leader");
+            let ends = |it: &TraceEvent| it.node == Some(node) && (steps_down(it) || it.is_end());
+            let end = self.between(own, number).find(|(_, it)| ends(it));
+            let end = end.map_or(own, |(end, _)| end);
             for voter in self.voters_known_to(node, own) {
-                self.circumstances(own, number, [node, voter]);
+                self.circumstances(end, number, [node, voter]);
             }
         } else if let Some(heartbeat) = last {
             self.add(heartbeat, "last heartbeat");
