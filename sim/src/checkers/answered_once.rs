@@ -2,7 +2,6 @@
 //! Exactly-once semantics at the client (Raft thesis §6.3) rest on this.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorate_core::id::{NodeId, Ticket};
 use quorate_core::node::{Command, Config};
@@ -38,15 +37,6 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Creates a checker for this proposal timeout, with 10% of slack for slow clocks.
-    #[must_use]
-    pub fn with_timeout(timeout: Duration) -> Checker {
-        Checker {
-            bound_ns: u64::try_from((timeout * 11 / 10).as_nanos()).unwrap_or(u64::MAX),
-            ..Checker::default()
-        }
-    }
-
     /// A client hands a command to a node.
     pub fn asked(&mut self, node: NodeId, ticket: Ticket, now: u64, longer_ns: u64) {
         self.open.insert((node, ticket), (now, longer_ns));
@@ -102,7 +92,8 @@ mod tests {
     #[test]
     fn missing_and_second_answers_are_rejected() {
         let bound_ns = 11_000_000_000;
-        let (mut checker, node) = (Checker::with_timeout(Duration::from_secs(10)), NodeId(1));
+        let (mut checker, node) = (Checker::default(), NodeId(1));
+        checker.bound_ns = 11_000_000_000;
         checker.asked(node, Ticket(1), 0, 0);
         checker.asked(node, Ticket(2), 0, 0);
         assert_eq!(checker.answered(node, Ticket(1)), Ok(()));

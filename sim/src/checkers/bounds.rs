@@ -14,9 +14,8 @@ use quorate_core::node::ValidConfig;
 use quorate_core::{gossip, membership, raft};
 
 use super::{
-    Checkers, answered_once, core_goes_on, crash_is_noticed, cut_is_seen, leader_is_kept,
-    leader_steps_down, progress, relay_answers, state_converges, suspects_may_refute,
-    witnesses_transfer_leadership,
+    Checkers, core_goes_on, crash_is_noticed, cut_is_seen, leader_is_kept, leader_steps_down,
+    progress, relay_answers, state_converges, suspects_may_refute, witnesses_transfer_leadership,
 };
 use crate::plan::{Fault, Plan, ScheduledFault, Who};
 use crate::scenario;
@@ -60,13 +59,11 @@ impl Checkers {
         let proposal: Setting = |it| ns(it.control.proposal_timeout);
         let report: Setting =
             |it| ns(it.transport.idle_timeout + it.health.unreachable_after + it.health.settle);
-        let report = Duration::from_nanos(slowed(most(report), &drifts, None));
-        let shortest = Duration::from_nanos(least(proposal));
-        let mut checkers = Checkers {
-            answered_once: answered_once::Checker::with_timeout(shortest),
-            cut_is_seen: cut_is_seen::Checker::with_report_delay(report),
-            ..Checkers::default()
-        };
+        let report = slowed(most(report), &drifts, None);
+        let mut checkers = Checkers::default();
+        checkers.cut_is_seen.extra_ns = 2 * report.saturating_sub(ns(cut_is_seen::REPORT_DELAY));
+        // A tenth is slack for slow clocks.
+        checkers.answered_once.bound_ns = least(proposal) * 11 / 10;
         checkers.answered_once.extra_ns = extra(checkers.answered_once.bound_ns, &|it| {
             proposal(it) * 11 / 10
         });

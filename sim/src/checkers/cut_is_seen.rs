@@ -17,7 +17,7 @@ pub const HEALED_NS: u64 = 20_000_000_000;
 /// The part of that bound that does not depend on gossip.
 const FIXED_NS: u64 = 8_000_000_000;
 /// How long a node waits before it reports a connection as broken, with the LAN preset.
-const REPORT_DELAY: Duration = Duration::from_secs(11);
+pub(super) const REPORT_DELAY: Duration = Duration::from_secs(11);
 
 /// How long after the member lists agree a node may still report a partition. Reachability is
 /// gossiped state, so in a large cluster it takes several rounds to spread.
@@ -37,20 +37,10 @@ type ObservedCut = (NodeId, [NodeId; 2]);
 pub struct Checker {
     since: BTreeMap<ObservedCut, u64>,
     /// Extra time for configurations with a longer report delay.
-    extra_ns: u64,
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
-    /// Creates a checker for nodes that wait this long to report a broken connection.
-    #[must_use]
-    pub fn with_report_delay(report_delay: Duration) -> Checker {
-        let extra = report_delay.saturating_sub(REPORT_DELAY) * 2;
-        Checker {
-            since: BTreeMap::new(),
-            extra_ns: u64::try_from(extra.as_nanos()).unwrap_or(u64::MAX),
-        }
-    }
-
     /// `missed` are all cuts that a third node must report and does not.
     ///
     /// # Errors
