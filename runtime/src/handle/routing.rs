@@ -328,8 +328,8 @@ async fn until_replaced_and_silent<S: Runtime>(
             let epochs = || view.roles.values().map(|it| it.epoch);
             epochs().all(|it| it != epoch) && epochs().any(|it| it > epoch)
         });
-        // The silence may end the connection, too. Without any connection the request is unsent,
-        // and its own error lets the caller retry.
+        // Keep the last peer, because a silent node's connection times out. If there never was one,
+        // the request was not sent, and fails with an error that allows a retry.
         peer = context.directory.connected(node).or(peer);
         if has_moved && let Some(peer) = &peer {
             let now = Some(peer.link_stats().bytes_received);

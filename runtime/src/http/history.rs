@@ -15,8 +15,8 @@ use crate::event::ClusterEvent;
 const EVENTS_MAX: usize = 200;
 /// How many of them may be refusals of peers, which any host on the network can cause.
 const REFUSALS_MAX: usize = 50;
-/// Some warnings repeat as long as their cause lasts, and would push out all other events. One gets
-/// a new entry only after this much silence.
+/// Some warnings repeat as long as their cause lasts, and would push out all other events. Such a
+/// warning gets a new entry only after this much silence.
 const REPEAT_GAP: Duration = Duration::from_secs(90);
 /// Leaders that are kept.
 const LEADERS_MAX: usize = 64;

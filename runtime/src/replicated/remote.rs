@@ -517,7 +517,7 @@ impl<S: Runtime> Requests<S> {
                 false => PAUSE,
             };
             if runtime.now() + needed >= end() {
-                // A halt says "perhaps done", too, and has the reason.
+                // `StateHalted` also means that the write may have happened, and gives the reason.
                 let has_halted = matches!(error, Error::StateHalted { .. });
                 return Err(match is_sent && self.is_write && !has_halted {
                     true => Error::Refused(Refusal::Unknown),

@@ -2432,7 +2432,7 @@ async fn commands_stay_out_of_the_log_while_their_node_fetches_the_state() {
     let state = three.state.within(TIMEOUT);
     let mut applied = Box::pin(state.apply(()));
     assert_eq!(poll_once(&mut applied).await, None);
-    // The command would be in the log before the second of these.
+    // Had the command been proposed, it would be committed before the second barrier.
     for _ in 0..2 {
         let later = three.manager.propose(Command::Barrier).await;
         assert!(later.is_ok(), "{later:?}");
@@ -2452,7 +2452,10 @@ async fn leave_with_a_state_on_disk_fails_soon_without_a_quorum() {
         open_large(node).await.apply(()).await.expect("decided");
     }
     quorate_tests::cluster::members(&all[1], 3).await;
+    let mut events = all[1].subscribe_to_events();
     all[0].shutdown().await;
+    let dies = |event| matches!(event, ClusterEvent::Died { .. }).then_some(());
+    quorate_tests::cluster::event::<TokioRuntime, _>(&mut events, "its death", dies).await;
     let left = with_timeout(&TokioRuntime::default(), "the leave", all[1].leave()).await;
     assert!(matches!(left, Err(Error::StateMissing { .. })), "{left:?}");
 }
