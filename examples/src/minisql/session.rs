@@ -10,7 +10,7 @@ use quorate_tokio::Error;
 use serde::{Deserialize, Serialize};
 use sqlparser::ast::{
     self, CastKind, CloseCursor, CreateTable, DataType, DollarQuotedString, Expr, FetchDirection,
-    Ident, ObjectType, Reset, Set, Statement as Parsed, visit_expressions_mut,
+    Ident, ObjectType, Reset, SelectItem, Set, Statement as Parsed, VisitMut, VisitorMut,
 };
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
@@ -155,11 +155,42 @@ fn parse_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<Parsed>, SqlError>
     let mut parsed = parser.parse_statements().map_err(syntax)?;
     // The parser stops without an error at `END`.
     parser.expect_token(&Token::EOF).map_err(syntax)?;
-    let _all = visit_expressions_mut(&mut parsed, |it| {
-        translate_cast(it);
-        ControlFlow::<()>::Continue(())
-    });
+    let _all = parsed.visit(&mut CastTranslator);
     Ok(parsed)
+}
+
+struct CastTranslator;
+
+impl VisitorMut for CastTranslator {
+    type Break = ();
+
+    /// In PostgreSQL, a column keeps its name when it is cast.
+    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
+        for item in &mut select.projection {
+            if let SelectItem::UnnamedExpr(expr @ Expr::Cast { .. }) = item
+                && let Some(alias) = column_name(expr).cloned()
+            {
+                let expr = expr.clone();
+                *item = SelectItem::ExprWithAlias { expr, alias };
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
+        translate_cast(expr);
+        ControlFlow::Continue(())
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has dozens")]
+fn column_name(expr: &Expr) -> Option<&Ident> {
+    match expr {
+        Expr::Cast { expr, .. } => column_name(expr),
+        Expr::Identifier(name) => Some(name),
+        Expr::CompoundIdentifier(path) => path.last(),
+        _ => None,
+    }
 }
 
 /// SQLite has few types, and casts to all others as to a number: a date would be its year.
@@ -178,6 +209,10 @@ fn translate_cast(cast: &mut Expr) {
     if is_any(&["NUMERIC", "DECIMAL"]) && !is_any(&["["]) {
         *to = DataType::Real;
     }
+    let is_text = is_any(&["CHAR", "TEXT"]) && !is_any(&["["]);
+    if is_text {
+        *to = DataType::Text;
+    }
     let is_operator = std::mem::replace(kind, CastKind::Cast) == CastKind::DoubleColon;
     let is_constant = matches!(**expr, Expr::Value(_));
     let constant = is_constant.then(|| expr.to_string().to_lowercase());
@@ -186,7 +221,7 @@ fn translate_cast(cast: &mut Expr) {
         (Type::INT8 | Type::FLOAT8, _) => Expr::Nested(Box::new(cast.clone())),
         (Type::BOOL, Some("'t'" | "'true'" | "'yes'" | "'on'" | "'1'")) => truth(true),
         (Type::BOOL, Some("'f'" | "'false'" | "'no'" | "'off'" | "'0'")) => truth(false),
-        _ if is_any(&["CHAR", "TEXT"]) && !is_any(&["["]) => Expr::Nested(Box::new(cast.clone())),
+        _ if is_text => Expr::Nested(Box::new(cast.clone())),
         _ if is_operator => Expr::clone(expr),
         _ if is_any(&["BLOB", "BOOL"]) => return,
         _ => Expr::Nested(expr.clone()),
@@ -707,6 +742,7 @@ mod tests {
             "'TRUE'::boolean AND NOT CAST('off' AS boolean)",
             "CAST(1 + 1 AS text) = '2'",
             "(1 + 1)::text = '2' AND 10::character varying(5) < 2::text",
+            "a = '1' FROM (SELECT t.a::pg_catalog.text FROM (SELECT 1 AS a) t) u",
             "NOT CAST(true OR true AS boolean) IS NULL",
         ] {
             let sql = parse(&format!("SELECT {condition}")).unwrap()[0].to_string();
