@@ -265,7 +265,9 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
         }
     }
     node.give_order(to, order).await?;
-    if path == "/switchover" {
+    if path == "/reinitialize" && node.decided().primary.is_some_and(|(last, _)| last == to) {
+        return Err(format!("{to} has become the primary, perhaps with its old data").into());
+    } else if path == "/switchover" {
         // The log names a new primary before it is promoted.
         let has_moved = async || {
             let new = node.decided().primary.filter(|(_, since)| *since > epoch);
@@ -277,7 +279,10 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let late = |_| "there is no new primary yet; see `list` and the logs of the nodes";
+        let late = |_| match node.role.state().is_some_and(|it| it.epoch == epoch) {
+            true => format!("{to} still holds the role; see its log"),
+            false => "there is no new primary yet; see `list` and the logs of the nodes".into(),
+        };
         timeout(2 * REQUEST_TIMEOUT, moved).await.map_err(late)?;
         let new = node.decided().primary.map(|(new, _)| new);
         if new == Some(to) {

@@ -454,9 +454,6 @@ impl Node {
                     self.report_stop().await;
                     return Ok(Some(to));
                 }
-                if self.has_replaced_data(&decided).await {
-                    return Err(REPLACED.into());
-                }
                 log!("PostgreSQL has ended, and starts again");
                 self.start_again(held, &mut waiting).await?;
             }
@@ -469,12 +466,18 @@ impl Node {
                 None | Some(Order::Reinitialise) => {}
                 Some(Order::SwitchOver(to)) => {
                     if let Some(to) = self.successor(*to, &waiting.logged).await {
-                        if self.stop_for_successor(to, held, &waiting.logged).await? {
+                        let was_up = self.server.accepts();
+                        if self
+                            .stop_for_successor(to, held, &mut waiting.logged)
+                            .await?
+                        {
                             self.report_stop().await;
                             return Ok(Some(to));
                         }
                         log!("no switchover: {to} may lack the end of the WAL");
-                        self.start_again(held, &mut waiting).await?;
+                        if was_up {
+                            self.start_again(held, &mut waiting).await?;
+                        }
                     }
                 }
                 Some(Order::Restart) => {
@@ -482,7 +485,7 @@ impl Node {
                     if let Err(error) = self.server.end_logical_replication().await {
                         log!("{error}");
                     }
-                    self.without_dead_standbys(self.server.stop()).await;
+                    self.without_dead_standbys(None, self.server.stop()).await;
                     self.start_again(held, &mut waiting).await?;
                 }
             }
@@ -499,6 +502,9 @@ impl Node {
     }
 
     async fn start_again(&self, held: &Held, waiting: &mut Waiting) -> Result<(), Failure> {
+        if self.has_replaced_data(&self.decided()).await {
+            return Err(REPLACED.into());
+        }
         let until = self.until(held).ok_or("the role is lost")?;
         self.server.start(Some(until)).await?;
         waiting.started = Instant::now();
@@ -560,14 +566,14 @@ impl Node {
         &self,
         to: NodeId,
         held: &Held,
-        synchronous: &BTreeSet<NodeId>,
+        logged: &mut BTreeSet<NodeId>,
     ) -> Result<bool, Failure> {
         if self.server.runs() {
             self.shorten_stop().await;
-            let names = synchronous.iter().chain([&to]).map(NodeId::to_string);
-            let (names, mut have_all) = (names.collect(), false);
+            let names = logged.iter().chain([&to]).map(NodeId::to_string).collect();
+            let mut have_all = false;
             let stop = async { have_all = self.server.stop_quickly(&names).await };
-            self.without_dead_standbys(stop).await;
+            self.without_dead_standbys(Some(to), stop).await;
             if have_all {
                 return Ok(true);
             }
@@ -580,23 +586,35 @@ impl Node {
         };
         // An orderly stop waits only for the standbys that stay connected.
         let theirs = self.ask(to, held.epoch()).await;
-        Ok(theirs.is_ok_and(|it| it.position.is_some_and(|(_, bytes)| bytes >= end)))
+        let has_all = theirs.is_ok_and(|it| it.position.is_some_and(|(_, bytes)| bytes >= end));
+        if has_all && logged.len() > 1 {
+            // The promotion would wait for an answer of each logged standby, and one may hang.
+            self.log(held.epoch(), logged, &[to].into()).await;
+        }
+        Ok(has_all)
     }
 
     /// Runs `stop`, and meanwhile terminates the WAL senders of dead nodes. An orderly stop would
-    /// wait for each of them until `wal_sender_timeout`, a minute by default.
-    async fn without_dead_standbys(&self, stop: impl Future<Output = ()>) {
+    /// wait for each of them until `wal_sender_timeout`, a minute by default. With a `successor`,
+    /// all other standbys count as dead after [`ABSENCE`].
+    async fn without_dead_standbys(
+        &self,
+        successor: Option<NodeId>,
+        stop: impl Future<Output = ()>,
+    ) {
         // PostgreSQL answers no query once it stops.
         let mut senders = self.server.senders().await.unwrap_or_default();
-        let mut stop = std::pin::pin!(stop);
+        let (mut stop, began) = (std::pin::pin!(stop), Instant::now());
         while timeout(TICK, &mut stop).await.is_err() {
             let Ok(members) = self.manager.get_cluster_members().await else {
                 continue;
             };
             let is_live = |node| (members.iter()).any(|it| it.node == node && it.state.is_live());
+            let only = successor.filter(|_| began.elapsed() >= ABSENCE);
+            let is_awaited = |node| is_live(node) && only.is_none_or(|it| it == node);
             // A sender whose socket is full needs a second signal. One that has ended is dropped,
             // because another process may get its id.
-            senders.retain(|(node, sender)| match is_live(*node) {
+            senders.retain(|(node, sender)| match is_awaited(*node) {
                 true => test_kill_process(*sender).is_ok(),
                 false => kill_process(*sender, Signal::TERM).is_ok(),
             });
@@ -626,7 +644,7 @@ impl Node {
             let _alone = timeout(10 * ABSENCE, handed_over).await;
         }
         self.server.is_retired.store(true, Ordering::SeqCst);
-        self.without_dead_standbys(self.server.stop()).await;
+        self.without_dead_standbys(None, self.server.stop()).await;
         // One that was started by hand has no watchdog, and would stay a primary.
         if let Err(error) = self.server.stop_unmanaged().await {
             log!("{error}");
