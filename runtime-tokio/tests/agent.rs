@@ -616,3 +616,35 @@ async fn agent_works_and_retries_its_states_while_the_socket_of_systemd_is_full(
     cluster.until_notified(&systemd, "READY=1").await;
     cluster.until_notified(&systemd, "STOPPING=1").await;
 }
+
+#[tokio::test]
+async fn agent_that_cannot_start_kills_a_program_that_stops_slowly() {
+    let mut cluster = Cluster::new("[1]").await;
+    fs::write(cluster.file("n2/node.pem"), "").expect("room");
+    let roles = "[roles.writer]\nacquired = ['true']\nlost = ['sleep', '60']\n\
+                 kill = ['touch', 'killed']\nstops_within = '1m'";
+    cluster.start_agent(roles, Stdio::null());
+    let has_refused = async || cluster.read("log").contains("node.pem");
+    cluster.until("it refuses to start", has_refused).await;
+    assert!(cluster.file("killed").exists());
+}
+
+#[tokio::test]
+async fn program_starts_again_after_its_agent_was_frozen_during_a_pause() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let config = format!("n2/{CONFIG_FILE}");
+    let short_lease = cluster.read(&config).replace("5m", "3s");
+    fs::write(cluster.file(&config), short_lease).expect("room");
+    cluster.role("writer").await;
+    cluster.start_agent(WRITER, Stdio::null());
+    let has_started = async || fs::remove_file(cluster.file("started")).is_ok();
+    cluster.until("it starts", has_started).await;
+    let paused = cluster.node.pause_placement(Duration::from_secs(600)).await;
+    paused.expect("a quorum");
+    let agent = Pid::from_child(cluster.agent.as_ref().expect("it runs"));
+    kill_process(agent, Signal::STOP).expect("it is ours");
+    // The lease runs on the clock of the other process.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    kill_process(agent, Signal::CONT).expect("it is ours");
+    cluster.until("it starts again", has_started).await;
+}

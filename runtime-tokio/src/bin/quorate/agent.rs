@@ -179,7 +179,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     let home = home(options.home.as_ref());
     let _flush = log::start()?;
     tokio::spawn(feed_watchdog());
-    let settings = Settings::read(&home)?;
+    let mut settings = Settings::read(&home)?;
     let directory = home.join(DATA_DIRECTORY);
     if is_in_use(&directory) {
         // Its programs are not ours to stop.
@@ -196,16 +196,15 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     // An agent before this one may have left programs, which another node may start soon. They are
     // stopped even if this one cannot start, for example because its certificate has expired.
     let checked = settings.check(&home);
-    let stop_limit = if checked.is_ok() {
-        Duration::MAX
-    } else {
-        STOP_BEFORE_REFUSAL
-    };
+    for hooks in settings.roles.values_mut().filter(|_| checked.is_err()) {
+        // The other half is for `kill`.
+        hooks.stops_within = hooks.stops_within.min(STOP_BEFORE_REFUSAL / 2);
+    }
     let began = Instant::now();
     let leftovers = settings.roles.iter();
     let mut leftovers = Vec::from_iter(leftovers.map(|(name, it)| Leftover::stop(name, it)));
     for (leftover, hooks) in leftovers.iter_mut().zip(settings.roles.values()) {
-        let limit = hooks.stops_within.saturating_mul(2).min(stop_limit);
+        let limit = hooks.stops_within.saturating_mul(2);
         let _goes_on = timeout_at(began + limit, leftover.task.join_next()).await;
     }
     checked?;
@@ -407,6 +406,10 @@ async fn serve(
         }
         if end == End::Failed {
             sleep(AGAIN).await;
+        } else if own_epoch(&manager, &manager.role(&name)) == Some(held.epoch()) {
+            // Only the lease is over, or the node drains and `stand_by` releases the role. During a
+            // pause no node would get a released role.
+            continue;
         }
         give_back(&manager, &name, held.epoch()).await;
     }
@@ -470,7 +473,7 @@ fn own_epoch(manager: &ClusterNetworkManager, role: &RoleHandle) -> Option<Epoch
 enum End {
     /// It does not start.
     Failed,
-    /// The role is another node's, or is to be given back.
+    /// The role is another node's, its lease is over, or it is to be given back.
     Lost,
     /// The node has not reached a majority for so long that the role will be lost.
     CutOff,
