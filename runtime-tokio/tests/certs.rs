@@ -283,3 +283,18 @@ fn key_of_another_authority_is_named() {
     fs::copy(other.join("ca.key"), ours.join("ca.key")).expect("there is room");
     assert!(fails("add n2", &ours).contains("ca.key"));
 }
+
+#[test]
+fn renew_with_a_replaced_authority_changes_nothing() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [old, new] = ["old", "new"].map(|it| directory.path().join(it));
+    for out in [&old, &new] {
+        succeeds("new --cluster demo --nodes 1", out);
+    }
+    for file in [CA_FILE, CERTIFICATE_FILE, KEY_FILE] {
+        fs::copy(new.join("n1").join(file), old.join("n1").join(file)).expect("room");
+    }
+    assert!(fails("renew", &old).contains("another CA"));
+    let read = |out: &Path| fs::read(out.join("n1").join(CERTIFICATE_FILE)).expect("a file");
+    assert_eq!(read(&old), read(&new));
+}

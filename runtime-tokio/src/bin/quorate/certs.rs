@@ -193,7 +193,15 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
         let home = out.join(holder.to_string());
         let key = read_key(&home.join(KEY_FILE))?;
         let serial = serial_in(&home)?;
-        Ok((home, serial, authority.certificate(holder, &key, days)?))
+        let certificate = authority.certificate(holder, &key, days)?;
+        if let Ok(trusted) = fs::read(home.join(CA_FILE)) {
+            let key = key.serialize_pem();
+            let checked = Identity::from_pem(&trusted, certificate.as_bytes(), key.as_bytes());
+            checked.map_err(|error| {
+                format!("{holder} would refuse it ({error}): does it trust another CA by now?")
+            })?;
+        }
+        Ok((home, serial, certificate))
     };
     let signed: Vec<_> = holders.iter().map(sign).collect::<Result<_>>()?;
     let (mut renewed, mut notes) = (Vec::new(), String::new());
