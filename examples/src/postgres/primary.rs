@@ -580,8 +580,9 @@ impl Node {
         } else {
             self.server.stop_unmanaged().await?;
         }
-        // After a crash the end is unknown, and the rules of a failover apply.
-        let Ok(end) = self.server.end().await else {
+        // After a crash or with replaced data the end is unknown, so this is a failover.
+        let is_replaced = self.has_replaced_data(&self.decided()).await;
+        let (Ok(end), false) = (self.server.end().await, is_replaced) else {
             return Ok(true);
         };
         // An orderly stop waits only for the standbys that stay connected.
