@@ -72,7 +72,7 @@ words! {
         Leaders = "leaders",
         /// Distinct acknowledged writes.
         Acknowledged = "acknowledged",
-        /// Acknowledged writes that a node has committed past without, or no running node has.
+        /// Acknowledged writes that a running node lacks although it has applied past them.
         Lost = "acknowledged lost",
         /// Writes refused for their epoch.
         Stale = "stale refused",

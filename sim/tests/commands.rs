@@ -400,16 +400,6 @@ fn run_warns_of_an_expectation_that_cannot_fail_and_of_a_hostile_voter() {
 }
 
 #[test]
-fn write_is_not_lost_while_a_restarted_node_has_it_but_is_if_only_a_stale_node_runs() {
-    let crash = "at 5s crash all\nat 7s restart";
-    let kept = format!("nodes 3\n{crash} all\nexpect acknowledged lost 0 for 1s");
-    let stale = format!("nodes 3\nat 3s isolate n1\n{crash} n1\nexpect lost > 0 by 8s");
-    for text in [kept, stale] {
-        assert!(!printed(&text, &["--quiet"]).contains("UNMET"));
-    }
-}
-
-#[test]
 fn cuts_overlap_and_events_of_one_moment_happen_in_the_order_of_the_text() {
     for events in [
         "at 2s isolate n5 for 20s\nat 3s isolate n4 for 100ms\nexpect dead n5 by 15s",

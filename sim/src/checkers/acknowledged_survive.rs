@@ -37,13 +37,13 @@ impl Checker {
         self.acknowledged.len() as u64
     }
 
-    /// The index of each acknowledged request, and whether a node's log holds the request there.
-    pub fn held(
+    /// The indexes of acknowledged requests that are missing from a node's committed entries.
+    pub fn missing(
         &self,
         mut request: impl FnMut(LogIndex) -> Option<(ClientId, RequestId)>,
-    ) -> impl Iterator<Item = (LogIndex, bool)> {
+    ) -> impl Iterator<Item = LogIndex> {
         let all = self.acknowledged.iter();
-        all.map(move |(it, index)| (*index, request(*index) == Some(*it)))
+        all.filter_map(move |(it, index)| (request(*index) != Some(*it)).then_some(*index))
     }
 
     /// The violation message for an acknowledged request that a node lacks. It is lost only if the
@@ -75,14 +75,13 @@ mod tests {
         let mut checker = Checker::default();
         assert_eq!(checker.acknowledged(client, request, LogIndex(7)), Ok(()));
         assert_eq!(checker.acknowledged(client, request, LogIndex(7)), Ok(()));
-        let held = |found| Vec::from_iter(checker.held(|_| found));
-        assert_eq!(held(Some((client, request))), [(LogIndex(7), true)]);
-        assert_eq!(held(None), [(LogIndex(7), false)]);
+        assert_eq!(checker.missing(|_| Some((client, request))).count(), 0);
+        assert_eq!(checker.missing(|_| None).next(), Some(LogIndex(7)));
         let describe = |commit| checker.describe_missing(NodeId(1), LogIndex(7), LogIndex(commit));
         assert!(describe(7).contains("n1 lost"));
         assert!(describe(6).contains("n1 has not caught up"));
         let other = Some((client, RequestId(3)));
-        assert_eq!(held(other), [(LogIndex(7), false)]);
+        assert_eq!(checker.missing(|_| other).count(), 1);
         assert!(checker.acknowledged(client, request, LogIndex(8)).is_err());
     }
 }

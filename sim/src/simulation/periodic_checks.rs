@@ -274,12 +274,9 @@ impl Simulation {
         let settled = self.checkers.progress.core.has_quorum()
             && heal.is_some_and(|heal| heal.ns().saturating_add(wait) <= self.plan.end.ns());
         for index in 0..self.hosts.len() {
-            let missing = self.missing(index, |is_committed, is_held| match is_committed {
-                true => !is_held,
-                false => settled,
-            });
+            let missing = self.missing(index, |at, commit| settled || at <= commit);
             // The lowest index, so that a node's lag does not hide a loss.
-            if let (Some(at), Some(view)) = (missing.first(), self.hosts[index].view()) {
+            if let (Some(at), Some(view)) = (missing.iter().min(), self.hosts[index].view()) {
                 let checker = &self.checkers.acknowledged_survive;
                 let what = checker.describe_missing(view.me().node, *at, view.raft().commit());
                 self.verify("acknowledged_survive", Err(what));
@@ -287,31 +284,36 @@ impl Simulation {
         }
     }
 
-    /// Counts the acknowledged writes that a node has committed past without, or that no running
-    /// node has in its log.
+    /// Counts the acknowledged writes that a node has committed past without, or that no node has.
     pub(super) fn lost(&self) -> u64 {
-        let running = || (0..self.hosts.len()).filter(|it| self.hosts[*it].process.is_some());
-        let lacking = running().map(|index| self.missing(index, |_, is_held| !is_held));
-        let mut lost = lacking.reduce(|one, two| &one & &two).unwrap_or_default();
-        for index in running() {
-            lost.extend(self.missing(index, |is_committed, is_held| is_committed && !is_held));
-        }
+        let hosts = || 0..self.hosts.len();
+        let beyond = |at, commit| at <= commit;
+        let mut lost: BTreeSet<LogIndex> = hosts()
+            .flat_map(|index| self.missing(index, beyond))
+            .collect();
+        let runs = |index: &usize| self.hosts[*index].process.is_some();
+        let nowhere = hosts()
+            .filter(runs)
+            .map(|index| self.missing(index, |_, _| true));
+        let nowhere = nowhere.map(|missing| missing.into_iter().collect::<BTreeSet<_>>());
+        lost.extend(nowhere.reduce(|one, two| &one & &two).unwrap_or_default());
         lost.len() as u64
     }
 
-    /// The acknowledged writes that count as missing at a running node. `counts` gets whether the
-    /// node has committed the write's index, and whether it holds the write there.
-    fn missing(&self, index: usize, counts: impl Fn(bool, bool) -> bool) -> BTreeSet<LogIndex> {
+    /// The acknowledged writes that a running node lacks, filtered by `should(index, commit)`.
+    fn missing(&self, index: usize, should: impl Fn(LogIndex, LogIndex) -> bool) -> Vec<LogIndex> {
         let Some(raft) = self.hosts[index].view().map(|it| it.raft()) else {
-            return BTreeSet::new();
+            return Vec::new();
         };
-        let request = |at: LogIndex| match at <= raft.base() {
-            // A snapshot covers it, and another checker verifies the snapshots.
-            true => self.checkers.applied_agree.request(at),
-            false => applied_agree::request_of(raft.entry(at)?),
+        let commit = raft.commit();
+        let has = |at: LogIndex| {
+            if at <= raft.base() {
+                // A snapshot covers it, and another checker verifies the snapshots.
+                return self.checkers.applied_agree.request(at);
+            }
+            applied_agree::request_of(raft.entry(at).filter(|_| at <= commit)?)
         };
-        let all = self.checkers.acknowledged_survive.held(request);
-        all.filter_map(|(at, is_held)| counts(at <= raft.commit(), is_held).then_some(at))
-            .collect()
+        let missing = self.checkers.acknowledged_survive.missing(has);
+        missing.filter(|at| should(*at, commit)).collect()
     }
 }
