@@ -246,6 +246,7 @@ impl<M: StateMachine> Task<M> {
             }
             let is_missing = &self.slot.is_missing;
             if is_missing.swap(missing.is_some(), Ordering::Relaxed) {
+                // Commands have waited for the end of the fetch.
                 self.slot.announce(&context);
             }
             if let Some(reason) = halted {

@@ -440,7 +440,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 context.runtime.sleep(ASK_AGAIN).await;
             }
             let (mut holders, mut refused) = (BTreeSet::new(), None);
-            let mut had_quorum = context.runtime.now();
+            let mut quorum_seen_at = context.runtime.now();
             while let Some(next) = next_to_hold(context, &holders) {
                 let Err(error) = holds(context, next, &slot).await else {
                     holders.insert(next);
@@ -451,11 +451,11 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 let is_fetching = is_fetching(&error);
                 refused = Some((next, if is_fetching { now } else { since }));
                 if view().is_some_and(|it| it.status.has_quorum) {
-                    had_quorum = now;
+                    quorum_seen_at = now;
                 }
                 // Without a quorum, no member can confirm that its state is current.
                 let is_late = now.since(since) >= APPLY_TIMEOUT
-                    || now.since(since.max(had_quorum)) >= context.leave_timeout;
+                    || now.since(since.max(quorum_seen_at)) >= context.leave_timeout;
                 if cannot_store(&error) || !is_fetching && is_late {
                     let (name, node) = (slot.name.clone(), next.node);
                     return Err(Error::StateMissing { name, node });

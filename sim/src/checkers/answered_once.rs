@@ -93,7 +93,7 @@ mod tests {
     fn missing_and_second_answers_are_rejected() {
         let bound_ns = 11_000_000_000;
         let (mut checker, node) = (Checker::default(), NodeId(1));
-        checker.bound_ns = 11_000_000_000;
+        checker.bound_ns = bound_ns;
         checker.asked(node, Ticket(1), 0, 0);
         checker.asked(node, Ticket(2), 0, 0);
         assert_eq!(checker.answered(node, Ticket(1)), Ok(()));

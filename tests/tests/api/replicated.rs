@@ -1154,19 +1154,26 @@ async fn voters_that_leave_together_wait_until_the_witness_has_a_large_state() {
     assert_eq!(witness.count().await, count);
 }
 
+/// Three voters, and their count. n3 restores a fetched state until its gate is closed.
+async fn voters_with_a_fetch(cluster: &TestCluster) -> ([StateNode; 3], u64) {
+    let runtime = TokioRuntime::default();
+    let one = StateNode::start(cluster, 1, false, None).await;
+    let two = StateNode::start(cluster, 2, false, Some(&one)).await;
+    let three = StateNode::start(cluster, 3, false, Some(&one)).await;
+    one.gate.close();
+    two.gate.close();
+    let count = three.fall_behind([&one, &two]).await;
+    let three = StateNode::start(cluster, 3, false, Some(&one)).await;
+    let fetched = with_timeout(&runtime, "the state", three.has_fetched.recv()).await;
+    fetched.expect("the state lives");
+    ([one, two, three], count)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn client_uses_another_node_while_the_leader_fetches_a_large_state() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
-    let one = StateNode::start(&test_cluster, 1, false, None).await;
-    let two = StateNode::start(&test_cluster, 2, false, Some(&one)).await;
-    let three = StateNode::start(&test_cluster, 3, false, Some(&one)).await;
-    one.gate.close();
-    two.gate.close();
-    let count = three.fall_behind([&one, &two]).await;
-    let three = StateNode::start(&test_cluster, 3, false, Some(&one)).await;
-    let fetched = with_timeout(&runtime, "the state", three.has_fetched.recv()).await;
-    fetched.expect("the state lives");
+    let ([one, two, three], count) = voters_with_a_fetch(&test_cluster).await;
     let leads = async {
         while leader(&three.manager).await != NodeId(3) {
             for node in [&one, &two] {
@@ -2419,16 +2426,8 @@ async fn shutdown_drops_a_state_on_disk_that_the_host_does_not_hold() {
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_stay_out_of_the_log_while_their_node_fetches_the_state() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
-    let one = StateNode::start(&cluster, 1, false, None).await;
-    let two = StateNode::start(&cluster, 2, false, Some(&one)).await;
-    let three = StateNode::start(&cluster, 3, false, Some(&one)).await;
-    one.gate.close();
-    two.gate.close();
-    let count = three.fall_behind([&one, &two]).await;
-    let three = StateNode::start(&cluster, 3, false, Some(&one)).await;
-    let fetched = with_timeout(&runtime, "the state", three.has_fetched.recv()).await;
-    fetched.expect("the state lives");
+    let cluster = TestCluster::new(directory.path());
+    let ([one, _two, three], count) = voters_with_a_fetch(&cluster).await;
     let state = three.state.within(TIMEOUT);
     let mut applied = Box::pin(state.apply(()));
     assert_eq!(poll_once(&mut applied).await, None);
