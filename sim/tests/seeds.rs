@@ -166,6 +166,20 @@ fn notices(text: &str) -> Vec<(u64, Notice)> {
 }
 
 #[test]
+fn role_of_a_draining_node_skips_a_node_whose_drain_is_not_committed_yet() {
+    let all = notices(
+        "nodes 3\nnetwork latency 10ms\nat 2s ask leader transfer to n3\n\
+         at 3s ask n3 grant archive to n1\nat 5s ask n1 drain\nat 5005ms ask n2 drain\n\
+         end at 5150ms",
+    );
+    let holders = all.iter().filter_map(|it| match it {
+        (5, Notice::RoleChanged { role, holder, .. }) if role.as_str() == "archive" => *holder,
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(holders.map(|it| it.node.0)), [3; 3]);
+}
+
+#[test]
 fn rolling_restart_takes_no_voter_down_while_another_acknowledges_nothing() {
     for (fault, turns) in [
         ("at 2s disk n3 stall for 20s", 0),

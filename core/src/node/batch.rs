@@ -14,7 +14,8 @@ use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use crate::control::{Command, Envelope};
+use crate::control::{Command, Envelope, PlacementCommand};
+use crate::id::Peer;
 use crate::payload::Payload;
 use crate::raft;
 use crate::time::{Deadline, Time, Wake};
@@ -92,6 +93,15 @@ impl Proposed {
 
     pub(super) fn commands(&self) -> impl Iterator<Item = &Command> {
         self.0.iter().map(|(_, envelope)| &envelope.command)
+    }
+
+    /// Whether one of them drains this boot.
+    pub(super) fn drains(&self, boot: Peer) -> bool {
+        use PlacementCommand::{Drain, RestartNode};
+        self.commands().any(|it| {
+            matches!(it, Command::Placement(Drain { peer } | RestartNode { peer, .. })
+                if *peer == boot)
+        })
     }
 
     pub(super) fn clear(&mut self) {

@@ -359,6 +359,10 @@ impl Node {
 
     fn on_placement(&mut self, output: placement::Output, next: &mut Vec<Work>) {
         match output {
+            // The node would get the role after it has reported that it is drained. Placement
+            // chooses again when it has applied the drain.
+            placement::Output::Propose(control::Command::GrantRole { holder, .. })
+                if self.proposed.drains(holder) => {}
             placement::Output::Propose(mut command) => {
                 if let control::Command::Sessions(command) = &mut command {
                     command.shorten(self.config.raft.uncommitted_bytes_max);

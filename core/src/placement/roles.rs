@@ -3,7 +3,8 @@
 //! Every grant is a compare-and-set on the role's epoch, so a leader that acts on an old view
 //! changes nothing.
 //!
-//! * I1: at most one proposal per role is under way; it is repeated only after `RETRY`.
+//! * I1: at most one proposal per role is under way; it is repeated only after `RETRY`, or when the
+//!   chosen node has begun to drain.
 //! * I2: a role moves off a holder only if that boot of the node is dead, left or drains, or — for
 //!   [`Placement::Leader`] — if leadership moved. The old holder need not know: its epoch is
 //!   refused from the grant on. An unknown boot may be alive: a leader that has just started knows
@@ -116,7 +117,8 @@ impl Roles {
         let Review { now, cluster, .. } = *review;
         self.under_way.retain(|role, proposal| {
             let state = cluster.state.role(role).unwrap_or_default();
-            now.since(proposal.at) < RETRY && state.epoch == proposal.expected
+            let drains = proposal.holder.is_some_and(|it| cluster.is_draining(it));
+            now.since(proposal.at) < RETRY && state.epoch == proposal.expected && !drains
         });
         self.cooldowns.retain(|_, at| now.since(*at) < COOLDOWN);
         for spec in specs(configured, cluster) {
