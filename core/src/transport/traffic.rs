@@ -47,8 +47,7 @@ pub struct Traffic<W> {
     send_timeout: SendTimeout,
     /// Set for a class that has refused the last message.
     backlogs: PerClass<Option<Backlog>>,
-    /// The senders that wait for room, with the room that each needs.
-    blocked: BTreeMap<WaiterKey, usize>,
+    blocked: BTreeMap<WaiterKey, Blocked>,
     /// The bytes that have waited so far in each class. That is the position of the next waiter.
     joined: PerClass<u64>,
     /// Set when a sender found no room, and more than [`FIRST_WAITERS`] wait.
@@ -108,6 +107,15 @@ impl From<Priority> for WaiterKey {
     fn from(priority: Priority) -> WaiterKey {
         WaiterKey(priority, u64::MAX)
     }
+}
+
+/// A sender that waits for room.
+#[derive(Clone, Copy, Debug)]
+struct Blocked {
+    /// The room that it needs.
+    cost: usize,
+    /// The id of the session in which it began to wait.
+    session: u64,
 }
 
 /// A class is full.
@@ -184,10 +192,15 @@ impl<W> Traffic<W> {
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
         let place @ WaiterKey(priority, position) = place.into();
+        // Otherwise the senders would fill one session after the other, and wait for each to end.
+        let has_lost_session = |it: &Blocked| it.session != self.session.id();
+        if !self.is_connected() && self.blocked.get(&place).is_some_and(has_lost_session) {
+            return Err(SubmitError::NoConnection);
+        }
         let (class, first) = (priority.index(), self.waiters_of(priority).next());
         let has_no_waiter = first.is_none();
         let first = first.filter(|_| !self.is_stuck(priority));
-        let reserved = first.map_or(0, |(first, cost)| {
+        let reserved = first.map_or(0, |(first, Blocked { cost, .. })| {
             let ahead = position.min(self.joined[class]).saturating_sub(first.1);
             let most = (self.session.config().queue_bytes_max / 2).max(*cost);
             usize::try_from(ahead).map_or(most, |ahead| ahead.min(most))
@@ -227,7 +240,8 @@ impl<W> Traffic<W> {
         let (joined, cost) = (&mut self.joined[priority.index()], cost_max(len));
         let key = WaiterKey(priority, *joined);
         *joined += cost as u64;
-        self.blocked.insert(key, cost);
+        let session = self.session.id();
+        self.blocked.insert(key, Blocked { cost, session });
         key
     }
 
@@ -245,7 +259,7 @@ impl<W> Traffic<W> {
         self.is_stuck(key.0) || !self.blocked.contains_key(&key)
     }
 
-    fn waiters_of(&self, priority: Priority) -> btree_map::Range<'_, WaiterKey, usize> {
+    fn waiters_of(&self, priority: Priority) -> btree_map::Range<'_, WaiterKey, Blocked> {
         let class = WaiterKey(priority, 0)..=WaiterKey(priority, u64::MAX);
         self.blocked.range(class)
     }

@@ -614,6 +614,23 @@ fn short_message_passes_a_long_one_that_has_left_the_line_or_is_stuck() {
 }
 
 #[test]
+fn sender_in_line_fails_with_its_session_unless_there_is_a_new_connection() {
+    let mut a = Host::with_full_window();
+    let place = a.traffic.enqueue_waiter(Priority::Low, 1000);
+    let (body, deadline) = (&[0; 1000][..], None);
+    let submit = |a: &mut Host| {
+        a.traffic
+            .submit(NOW, place, Outgoing::Message { body, deadline })
+    };
+    a.traffic.on_disconnected(NOW, true);
+    assert_eq!(submit(&mut a), Err(SubmitError::Full), "it may resume");
+    a.traffic.give_up(&mut |_| {});
+    assert_eq!(submit(&mut a), Err(SubmitError::NoConnection));
+    a.traffic.on_connected(NOW, ([10, 0, 0, 2], 7000).into());
+    assert!(submit(&mut a).is_ok());
+}
+
+#[test]
 fn stuck_class_keeps_no_room_for_the_second_in_line() {
     let mut a = Host::with_full_window();
     for len in [18_000, 18_000, 1000] {
