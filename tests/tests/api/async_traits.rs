@@ -1,6 +1,8 @@
 //! The standard async traits on a node's types: `Stream`, `AsyncRead` and `AsyncWrite`.
 
+use std::future::poll_fn;
 use std::io::ErrorKind;
+use std::pin::Pin;
 
 use futures_lite::future::{poll_once, zip};
 use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _, StreamExt, io};
@@ -187,4 +189,19 @@ async fn reader_that_drops_a_stream_refuses_only_further_bytes() {
         let end = with_timeout(&TokioRuntime::default(), "the end", to.finish()).await;
         assert_eq!(end.is_ok(), more.is_empty(), "{end:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tokio_read_does_not_zero_all_of_a_large_buffer() {
+    let members = Members::new().await;
+    let (mut writer, mut reader) = members.stream().await;
+    writer.write_all(b"x").await.expect("there is room");
+    let mut memory = Box::new_uninit_slice(MEGABYTE);
+    let mut buffer = tokio::io::ReadBuf::uninit(&mut memory);
+    let read =
+        poll_fn(|cx| tokio::io::AsyncRead::poll_read(Pin::new(&mut reader), cx, &mut buffer));
+    read.await.expect("a byte");
+    assert_eq!(buffer.filled(), b"x");
+    assert!(buffer.initialized().len() <= 16 << 10);
+    members.end().await;
 }
