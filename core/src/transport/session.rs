@@ -397,7 +397,8 @@ impl Session {
     }
 
     /// The longest message or reply that both ends allow.
-    fn message_bytes_max(&self) -> usize {
+    #[must_use]
+    pub fn message_bytes_max(&self) -> usize {
         let ours = self.config.message_bytes_max;
         ours.min(self.peer_limits.message_bytes_max)
     }

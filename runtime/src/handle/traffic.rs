@@ -467,6 +467,12 @@ pub(crate) async fn send_all(
     let target = peer.node();
     let plain_bytes_max = peer.plain_bytes_max();
     let is_plain = |message: &_| AsRef::<[u8]>::as_ref(message).len() <= plain_bytes_max;
+    for message in messages.iter().filter(|it| !is_plain(it)) {
+        let (len, max) = (message.as_ref().len(), peer.message_bytes_max());
+        if len > max {
+            return Err(Error::TooLarge { len, max });
+        }
+    }
     let (mut rest, mut plain) = (messages, 0);
     let mut confirmation = None;
     let confirmed = |mut confirmation: Confirmation| async move {

@@ -282,6 +282,11 @@ impl Peer {
         self.lock().reassembly.generation
     }
 
+    /// The longest message that both ends allow.
+    pub(crate) fn message_bytes_max(&self) -> usize {
+        self.lock().traffic.session.message_bytes_max()
+    }
+
     /// The longest message or request in one piece.
     pub(crate) fn plain_bytes_max(&self) -> usize {
         self.lock().traffic.session.plain_bytes_max()

@@ -704,6 +704,21 @@ async fn smol_reader_yields_although_its_socket_always_has_data() {
 }
 
 #[tokio::test]
+async fn batch_with_a_message_that_is_too_long_for_the_peer_is_not_sent() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (class, len, max) = (MessagePriority::Normal, 3 << 20, 2 << 20);
+    let a = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let b = test_cluster.node::<TokioRuntime>(2, 1);
+    let b = b.configure(move |config| config.transport.message_bytes_max = max);
+    let b = b.build().await.expect("a node");
+    b.start().await.expect("it starts");
+    let (address, batch) = (b.local_addr().expect("it listens"), [text(1), text(len)]);
+    let sent = a.send_messages(B, address, &batch, class).await;
+    assert_eq!(sent, Err(Error::TooLarge { len, max }));
+}
+
+#[tokio::test]
 async fn batch_with_a_message_that_is_too_long_is_not_sent() {
     let limit = |config: &mut Config| config.transport.message_bytes_max = 2 << 20;
     let pair = Pair::<TokioRuntime, TokioRuntime>::adjusted(limit).await;
