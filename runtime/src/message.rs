@@ -202,7 +202,8 @@ impl Reply {
     /// Sends the reply.
     ///
     /// # Errors
-    /// [`Error`] when the reply cannot be queued. The requester then times out or gets
+    /// [`Error::TooLarge`] beyond `transport.message_bytes_max`, and [`Error::Backlog`] while
+    /// 16 MiB of replies wait for this requester. The requester then times out or gets
     /// [`Error::Unanswered`]. [`Error::Disconnected`] when the transport session that carried the
     /// request has ended, which fails the request on the requester's side, too.
     pub fn send(mut self, payload: impl AsRef<[u8]>) -> Result<(), Error> {

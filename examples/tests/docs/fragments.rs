@@ -93,7 +93,7 @@ mod messages {
         let messages = manager.messages();
         while let Some(message) = messages.next().await {
             match message.reply {
-                Some(reply) => reply.send(b"five")?,
+                Some(reply) => _ = reply.send(b"five"),
                 None => println!("{} says {:?}", message.from, message.payload),
             }
         }
