@@ -557,7 +557,8 @@ impl Files {
         };
         file.set_len(0)?;
         self.last = Some((file, 0, 0));
-        self.append(bytes)?;
+        self.write_and_sync(bytes)?;
+        self.check_paths(NEXT_FILE)?;
         std::fs::rename(self.directory.join(NEXT_FILE), self.directory.join(&name))?;
         self.names.insert(name);
         // The name must survive a crash as well as the bytes.
@@ -567,6 +568,11 @@ impl Files {
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.write_and_sync(bytes)?;
+        self.check_paths(self.names.last().map_or(NEXT_FILE, String::as_str))
+    }
+
+    fn write_and_sync(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some((file, written, allocated)) = &mut self.last else {
             return Err(io::Error::other("there is no segment to write to"));
         };
@@ -581,24 +587,15 @@ impl Files {
             (0..ahead / ZEROS.len()).try_for_each(|_| file.write_all(&ZEROS))?;
             file.seek(SeekFrom::Start(*written))?;
         }
-        file.sync_data()?;
-        self.check_directory()
+        file.sync_data()
     }
 
-    /// Fails if the path leads to another directory now, or to none. The next start would not find
-    /// what is written here, and a new segment would damage the log that it finds.
-    fn check_directory(&self) -> io::Result<()> {
-        #[cfg(unix)]
-        if let Some(entries) = &self.entries {
-            use std::os::unix::fs::MetadataExt as _;
-            let ours = entries.metadata()?;
-            let is_gone = match self.directory.metadata() {
-                Ok(found) => (found.dev(), found.ino()) != (ours.dev(), ours.ino()),
-                Err(error) => error.kind() == io::ErrorKind::NotFound,
-            };
-            if is_gone {
-                return Err(io::Error::other("it was moved, replaced or deleted"));
-            }
+    /// Fails if the paths no longer lead to the open directory and to the open segment, `name`. The
+    /// next start would not find what is written here, and a new segment would damage its log.
+    fn check_paths(&self, name: &str) -> io::Result<()> {
+        if let (Some(entries), Some((segment, ..))) = (&self.entries, &self.last) {
+            check_path(entries, &self.directory)?;
+            check_path(segment, &self.directory.join(name))?;
         }
         Ok(())
     }
@@ -663,6 +660,26 @@ fn sync(directory: Option<&File>) -> io::Result<()> {
     directory.map_or(Ok(()), File::sync_all)
 }
 
+/// Fails if `path` leads to another file than `open`, or to none.
+#[cfg(unix)]
+fn check_path(open: &File, path: &Path) -> io::Result<()> {
+    use std::os::unix::fs::MetadataExt as _;
+    let ours = open.metadata()?;
+    let is_gone = match path.metadata() {
+        Ok(found) => (found.dev(), found.ino()) != (ours.dev(), ours.ino()),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    };
+    match is_gone {
+        true => Err(io::Error::other("the log was moved, replaced or deleted")),
+        false => Ok(()),
+    }
+}
+
+#[cfg(not(unix))]
+fn check_path(_: &File, _: &Path) -> io::Result<()> {
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -707,6 +724,20 @@ mod tests {
         std::fs::rename(&data, directory.path().join("old")).expect("it moves");
         assert!(files.append(b"two").is_err());
         std::fs::create_dir(&data).expect("room");
+        assert!(files.append(b"three").is_err());
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn write_fails_after_the_segment_was_moved_or_replaced() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut files = Files::open(directory.path().to_owned()).expect("it is free");
+        files.open_next().expect("room");
+        files.begin(Segment::name(Lsn(1)), b"one").expect("room");
+        let [segment, old] = [&Segment::name(Lsn(1)), "old"].map(|it| directory.path().join(it));
+        std::fs::rename(&segment, &old).expect("it moves");
+        assert!(files.append(b"two").is_err());
+        std::fs::copy(&old, &segment).expect("room");
         assert!(files.append(b"three").is_err());
     }
 }
