@@ -47,7 +47,7 @@ impl Sqlite {
     /// Opens the file, or begins an empty one.
     pub(crate) fn open(file: &Path) -> rusqlite::Result<Sqlite> {
         let database = Connection::open(file)?;
-        // Otherwise a statement can corrupt a full-text index, which would halt every node.
+        // Otherwise a statement can corrupt SQLite's own tables, which would halt every node.
         database.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, true)?;
         // Not every commit waits for the disk: what a power failure takes away the log has.
         database.execute_batch(
@@ -57,9 +57,10 @@ impl Sqlite {
              BEGIN",
         )?;
         Ok(Sqlite {
+            // SQLite keeps its journal beside the target of a symbolic link.
+            file: database.path().map_or(file, Path::new).to_owned(),
             database: Mutex::new(database),
             uncommitted: Vec::new(),
-            file: file.to_owned(),
         })
     }
 
@@ -176,7 +177,9 @@ fn is_the_same_everywhere(action: AuthAction<'_>) -> bool {
         | AuthAction::AlterTable { table_name, .. }
         | AuthAction::CreateIndex { table_name, .. }
         | AuthAction::CreateTrigger { table_name, .. } => !is_of_this_node(table_name),
-        AuthAction::CreateVtable { module_name, .. } => !is_of_this_node(module_name),
+        // What a full-text index writes depends on when a node commits, and a wrong statement on
+        // one fails like a damaged disk.
+        AuthAction::CreateVtable { .. } => false,
         // It may never end, and would run again after each restart.
         AuthAction::Recursive => false,
         _ => true,

@@ -122,9 +122,7 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
             "CREATE TABLE t (a INTEGER PRIMARY KEY AUTOINCREMENT)",
             false,
         ),
-        ("CREATE VIRTUAL TABLE f USING fts5(a)", true),
-        ("INSERT INTO f VALUES ('word')", true),
-        ("DELETE FROM f_data WHERE id > 1", false),
+        ("CREATE VIRTUAL TABLE f USING fts5(a)", false),
         (
             "INSERT INTO u WITH n(i) AS (SELECT 1 UNION SELECT i FROM n) SELECT i FROM n",
             false,
@@ -144,6 +142,16 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
         database.commit(index).expect(sql);
         database.size().expect(sql);
     }
+}
+
+#[test]
+#[cfg(unix)]
+fn database_behind_a_symbolic_link_syncs() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let link = directory.path().join("n1.db");
+    std::os::unix::fs::symlink("elsewhere.db", &link).expect("a link");
+    let database = Sqlite::open(&link).expect("a database");
+    database.sync().expect("it finds the journal");
 }
 
 #[test]
