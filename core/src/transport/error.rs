@@ -89,7 +89,7 @@ pub enum CloseReason {
     #[error(
         "the cluster was bootstrapped twice: this node has a log of bootstrap {ours}, the peer one \
          of {theirs}. Choose which to keep, and start the nodes of the other with their data \
-         directories moved away and without `voters`"
+         directories and the files of states on disk moved away, and without `voters`"
     )]
     WrongBootstrap {
         /// What this node's log belongs to.

@@ -94,7 +94,8 @@ impl Refusals {
     pub(crate) fn superseded(&self, now: Time) -> Option<String> {
         (now < self.lock().superseded_until).then(|| {
             "a peer says that the cluster was recovered, and that this node has a log from before \
-             that. If the recovery was intended, start this node with its data directory moved away"
+             that. If the recovery was intended, start this node with its data directory and the \
+             files of its states on disk moved away"
                 .to_owned()
         })
     }

@@ -6,15 +6,22 @@
 //!   [another node](super::transfer).
 
 use std::io::{self, Read};
+use std::time::Duration;
 
 use quorate_core::id::LogIndex;
+use quorate_core::node::Command;
 use quorate_core::replicated::{Replica, StateMachine};
 
 use super::Replicated;
+use super::slot::{Slot, Work};
 use super::task::{OnDisk, Storage, storage_failed};
 use crate::error::Error;
 use crate::handle::ClusterNetworkManager;
+use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
+
+/// The pause between two attempts to learn the cluster's commit index.
+const CONFIRM_AGAIN: Duration = Duration::from_millis(100);
 
 /// A replicated state that the host stores on disk itself. After a restart the node continues from
 /// the stored state instead of replaying the whole log. `examples/src/sqlite.rs` keeps it in
@@ -91,7 +98,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         name: &str,
         state: M,
     ) -> Result<Replicated<S, M>, Error> {
-        let runtime = &self.context()?.runtime;
+        let context = self.context()?;
+        let runtime = &context.runtime;
         let found = runtime.blocking(move || (state.applied(), state)).await;
         let (applied, state) = found.map_err(|_| self.stop_reason())?;
         let applied = applied.map_err(|error| {
@@ -101,7 +109,39 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 Err(error) => error.into(),
             }
         })?;
-        self.replica(name, || Replica::new(state, applied), storage())
+        let mut is_new = false;
+        let begin = || {
+            is_new = true;
+            Replica::new(state, applied)
+        };
+        let replicated = self.replica(name, begin, storage())?;
+        if is_new {
+            let (shared, slot) = (context.clone(), replicated.slot.clone());
+            context.tasks.spawn(async move {
+                let check = halt_if_ahead(&shared, &slot, applied);
+                shared.tasks.until_stopped(check).await
+            });
+        }
+        Ok(replicated)
+    }
+}
+
+/// Halts a state that was opened with an entry that the cluster has not committed. It comes from
+/// another log, and would skip the commands of this one.
+async fn halt_if_ahead<S: Runtime>(context: &NodeContext<S>, slot: &Slot, stored: LogIndex) {
+    let applied = || context.published.view().map(|it| it.status.applied);
+    while applied() < Some(stored) {
+        if let Some(Ok(_)) = context.command(Command::ConfirmRead).await
+            && let Some(LogIndex(committed)) = applied().filter(|it| *it < stored)
+        {
+            let reason = format!(
+                "its files hold entry {}, but the cluster has committed only {committed}, so they \
+                 belong to another log: move them away before the next start (docs/recovery.md)",
+                stored.0
+            );
+            return slot.push(vec![Work::Halt { reason }]);
+        }
+        context.runtime.sleep(CONFIRM_AGAIN).await;
     }
 }
 
@@ -133,7 +173,7 @@ mod tests {
     use quorate_core::payload::Payload;
     use quorate_core::replicated::{Entry, push_part};
 
-    use super::super::slot::{Fetched, Slots, Work};
+    use super::super::slot::{Fetched, Slots};
     use super::super::task::Task;
     use super::*;
 

@@ -77,6 +77,10 @@ pub(crate) enum Work {
     },
     /// A state that was kept apart, for the `Restore` behind it.
     Fetched(Fetched),
+    /// The state on disk cannot be used.
+    Halt {
+        reason: String,
+    },
     /// Syncs the state on disk.
     Sync {
         index: LogIndex,

@@ -310,6 +310,7 @@ impl<M: StateMachine> Task<M> {
                 Work::Confirmed { answer, waiters } => {
                     results.confirmed.push(self.on_confirmed(answer, waiters));
                 }
+                Work::Halt { reason } => self.halt(&reason, &mut results),
                 work @ (Work::Save { .. } | Work::Sync { .. } | Work::Open { .. }) => {
                     let mut applied = replica.applied();
                     if let Work::Save { index } | Work::Sync { index, .. } = work {
@@ -420,6 +421,7 @@ impl<M: StateMachine> Task<M> {
                 | Work::Operation { .. }
                 | Work::Restore { .. }
                 | Work::Fetched(_)
+                | Work::Halt { .. }
                 | Work::Decided { .. }
                 | Work::Confirmed { .. },
                 _,
@@ -478,6 +480,7 @@ impl<M: StateMachine> Task<M> {
             Work::Save { .. }
             | Work::Sync { .. }
             | Work::Open { .. }
+            | Work::Halt { .. }
             | Work::Decided { .. }
             | Work::Confirmed { .. } => {}
         }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_runtime::{Client, Error};
+use futures_lite::StreamExt;
+use quorate_runtime::{Client, ClusterEvent, Error};
 use quorate_tests::cluster::{CLUSTER, TestCluster, leader, with_timeout};
 use quorate_tokio::id::LogIndex;
 use quorate_tokio::runtime::TokioRuntime;
@@ -178,6 +179,23 @@ fn restore_ignores_the_journal_that_a_crash_left_beside_a_snapshot() {
     let names = |database: &Sqlite| database.query("SELECT name FROM people").expect("a table");
     assert_eq!(names(&restored), names(&new));
     assert_ne!(names(&restored), names(&old));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn state_with_an_entry_that_the_cluster_has_not_committed_halts() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let manager = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let mut events = manager.subscribe_to_events();
+    let mut old = Sqlite::open(&directory.path().join("n1.db")).expect("a database");
+    old.commit(LogIndex(30)).expect("it is written");
+    let database = manager.replicated_on_disk("sqlite", old).await;
+    let halted = events
+        .find(|it| matches!(it, Ok(it) if matches!(it.event, ClusterEvent::StateHalted { .. })));
+    with_timeout(&TokioRuntime::default(), "halt", halted).await;
+    let refused = database.expect("it runs").read_local(|_| ());
+    let error = refused.expect_err("it has halted").to_string();
+    assert!(error.contains("hold entry 30"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

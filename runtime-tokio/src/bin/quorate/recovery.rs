@@ -149,9 +149,9 @@ fn refuse_mixed(survivors: &[&Survivor], best: &Survivor) -> Result<()> {
     let [newest, older] = [newest, older].map(|all| list(all.iter().map(|it| &it.node)));
     Err(format!(
         "the cluster was already recovered or restored: its newest generation is on {newest}, an \
-         older one on {older}. Start {newest}, then {older} with the data directory moved away; \
-         what only an older generation has is LOST. If the newest generation has lost its \
-         majority too, name only its nodes"
+         older one on {older}. Start {newest}, then {older} with the data directory and the \
+         files of states on disk moved away; what only an older generation has is LOST. If the \
+         newest generation has lost its majority too, name only its nodes"
     )
     .into())
 }
