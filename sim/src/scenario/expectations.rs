@@ -55,7 +55,7 @@ impl Draft {
         Ok(())
     }
 
-    /// `at 9s expect leader`: what must hold at that moment.
+    /// `at 9s expect leader`: what must hold at that moment, or `within` or `for` a time after it.
     pub(super) fn expectation_at(
         &mut self,
         at: Span,
@@ -63,8 +63,14 @@ impl Draft {
         clause: &mut Clause<'_>,
     ) -> Parsed<()> {
         let claim = self.claim(clause)?;
-        clause.end("everywhere somewhere on of")?;
-        let (since, when) = (self.last_event.value.min(at), When::By(at));
+        let (since, when) = if clause.eat("within") {
+            (at, When::Within(values::span(clause)?))
+        } else if clause.eat("for") {
+            (at, When::Until(at.plus(values::span(clause)?)))
+        } else {
+            (self.last_event.value.min(at), When::By(at))
+        };
+        clause.end("within for everywhere somewhere on of")?;
         self.expect(place, Expectation { claim, since, when });
         Ok(())
     }

@@ -142,6 +142,23 @@ fn action_synonyms_parse_to_the_canonical_fault() {
 }
 
 #[test]
+fn expectation_in_the_line_of_every_checks_each_repetition() {
+    for (events, unmet) in [
+        ("crash leader; expect new leader within 1s", 2),
+        ("crash leader for 1s; expect new leader within 1s", 0),
+        (
+            "ask n1 write k v if version 0; expect answered within 1s",
+            2,
+        ),
+        ("crash follower; expect leader for 1s", 2),
+    ] {
+        let text = format!("nodes 3\nevery 2s from 3s to 7s {events}\nend at 8s");
+        let report = des::run(&Plan::from_text("t", &text).unwrap(), Options::default());
+        assert_eq!(report.unmet().count(), unmet, "{events}");
+    }
+}
+
+#[test]
 fn windows_are_drawn_from_the_seed() {
     let text = "nodes 3\nseeds 1..20\nbetween 4s and 8s crash leader\nafter 1s..2s restart leader";
     let scenario = Scenario::parse("t", text).unwrap();
