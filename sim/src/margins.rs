@@ -55,6 +55,12 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
             "`expect {it}` is met by its first moment: write `for` if it must hold all the time"
         ));
     }
+    let mut faults = plan.faults.iter().map(|it| &it.fault);
+    if let Some(it) = faults.find(|it| matches!(it, Fault::Restart(Some(Who::Role(_)), _))) {
+        warnings.push(format!(
+            "`{it}` names a node that runs: write `restart all`, or `restart after` with the crash"
+        ));
+    }
     warnings.extend(hostile_voter(plan));
     for (checker, from, bound) in Checkers::of(plan).grown_bounds(plan) {
         if from.plus(bound) >= end {

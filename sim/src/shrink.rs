@@ -26,7 +26,7 @@ use crate::checkers::Violation;
 use crate::engine::des::{self, Options};
 use crate::expect::{Claim, Expectation};
 use crate::parallel::in_parallel;
-use crate::plan::{Fault, Plan, ScheduledFault, Who};
+use crate::plan::{Fault, NodeCommand, Plan, ScheduledFault, Who};
 use crate::report::Report;
 use crate::scenario::NAME_MAX;
 use crate::span::Span;
@@ -152,12 +152,24 @@ fn failure(report: Report) -> Option<Violation> {
 
 /// Whether an expectation follows a fault, or names its node.
 fn is_about(expectation: &Expectation, scheduled: &ScheduledFault) -> bool {
-    let (Claim::Belief(_, who, _) | Claim::Process(_, who) | Claim::Leader(Some(who))) =
-        expectation.claim
-    else {
-        return scheduled.at == expectation.since;
+    let mut names = scheduled.fault.names();
+    if let Fault::Ask(
+        _,
+        NodeCommand::Transfer(Some(target))
+        | NodeCommand::AddVoter(target)
+        | NodeCommand::RemoveVoter(target)
+        | NodeCommand::RemoveNode(target)
+        | NodeCommand::AdmitNode(target),
+    ) = scheduled.fault
+    {
+        names.push(Who::Node(target));
+    }
+    let is_named = |name: &Who| {
+        matches!(expectation.claim, Claim::Belief(_, who, _) | Claim::Process(_, who)
+            | Claim::Leader(Some(who)) | Claim::Route(who, ..) | Claim::Route(_, who, _)
+            if who == *name)
     };
-    scheduled.at == expectation.since || scheduled.fault.names().contains(&who)
+    scheduled.at == expectation.since || names.iter().any(is_named)
 }
 
 /// A search for a smaller plan.
@@ -378,6 +390,20 @@ mod tests {
             shrunk.faults_after == 1 && text.contains("crash leader"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn expectation_is_about_the_ends_of_its_route_and_the_target_of_a_command() {
+        for (fault, claim, is) in [
+            ("isolate n5", "route n1 n5 relayed", true),
+            ("isolate n2", "route n1 n5 relayed", false),
+            ("ask n1 remove-node n4", "gone n4", true),
+            ("transfer leadership to n3", "leader n3", true),
+        ] {
+            let text = format!("at 3s {fault}\nexpect {claim} since 4s");
+            let plan = Plan::from_text("t", &text).unwrap();
+            assert_eq!(is_about(&plan.expect[0], &plan.faults[0]), is, "{text}");
+        }
     }
 
     #[test]

@@ -147,7 +147,7 @@ impl Draft {
         let mut absent = Vec::new();
         let scheduled_faults = || self.scheduled_faults.iter().zip(&self.plan.faults);
         let was_injected = |is: fn(&Fault) -> bool, who: &Who, before: &Drawn| {
-            let mut earlier = scheduled_faults().filter(|((_, at), _)| at.low <= before.high);
+            let mut earlier = scheduled_faults().filter(|((_, at), _)| at.value <= before.value);
             // `leader` and `follower` may turn out to be any node.
             let is_hit = |it: &Who| it == who || matches!(it, Who::Role(_));
             earlier.any(|(_, it)| is(&it.fault) && it.fault.names().iter().any(is_hit))
@@ -157,12 +157,12 @@ impl Draft {
             if let Fault::Restart(Some(who @ Who::Node(n)), _) = fault
                 && !was_injected(|it| matches!(it, Fault::Crash(..)), who, at)
             {
-                problems.push(place.conflict(format!("n{n} never crashed before {}", at.high)));
+                problems.push(place.conflict(format!("n{n} never crashed before {}", at.value)));
             }
             if let Fault::Resume(who @ Who::Node(n)) = fault
                 && !was_injected(|it| matches!(it, Fault::Pause(_)), who, at)
             {
-                problems.push(place.conflict(format!("n{n} was never paused before {}", at.high)));
+                problems.push(place.conflict(format!("n{n} was never paused before {}", at.value)));
             }
             if let Fault::Join(who @ Who::Node(n)) = fault
                 && self.plan.is_there(*n)
@@ -171,7 +171,8 @@ impl Draft {
                     who,
                     at,
                 )
-                && !scheduled_faults().any(|((_, t), it)| t.low <= at.high && it.fault.admits(*n))
+                && !scheduled_faults()
+                    .any(|((_, t), it)| t.value <= at.value && it.fault.admits(*n))
             {
                 if self.is_there_under_all_seeds(*n) {
                     let what = format!("n{n} is in the cluster already and never left");

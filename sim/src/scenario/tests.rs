@@ -159,6 +159,25 @@ fn expectation_in_the_line_of_every_checks_each_repetition() {
 }
 
 #[test]
+fn plan_of_a_repair_inside_the_window_of_its_fault_is_valid() {
+    for (fault, repair) in [("crash", "restart"), ("pause", "resume"), ("leave", "join")] {
+        let text = format!("between 2s and 4s {fault} n1\nat 3s {repair} n1");
+        let scenario = Scenario::parse("t", &text).unwrap();
+        for seed in 1..=20 {
+            let saved = scenario.plan(seed).unwrap().to_text();
+            assert!(problems(&saved).is_empty(), "{saved}");
+        }
+    }
+}
+
+#[test]
+fn restart_of_the_leader_gets_a_warning() {
+    let warnings = |text| crate::margins::warnings(&Plan::from_text("t", text).unwrap()).len();
+    assert_eq!(warnings("at 2s crash leader\nat 3s restart leader"), 1);
+    assert_eq!(warnings("at 2s crash leader\nat 3s restart all"), 0);
+}
+
+#[test]
 fn windows_are_drawn_from_the_seed() {
     let text = "nodes 3\nseeds 1..20\nbetween 4s and 8s crash leader\nafter 1s..2s restart leader";
     let scenario = Scenario::parse("t", text).unwrap();
