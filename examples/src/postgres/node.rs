@@ -84,6 +84,9 @@ pub(crate) struct Status {
     pub(crate) server: SocketAddr,
     pub(crate) is_primary: bool,
     pub(crate) state: State,
+    /// It has no database. Older versions do not report it.
+    #[serde(default)]
+    is_empty: bool,
     pub(crate) position: u64,
     /// The WAL position that it has replayed.
     pub(crate) replayed: u64,
@@ -149,6 +152,7 @@ impl Node {
             server: config.listen,
             is_primary: false,
             state: State::Stopped,
+            is_empty: false,
             position: 0,
             replayed: 0,
             timeline: 0,
@@ -294,7 +298,8 @@ impl Node {
         let mut statuses = self.status.subscribe();
         let (mut published, mut at, mut reported) = (None, Instant::now(), None);
         loop {
-            let status = statuses.borrow_and_update().clone();
+            let mut status = statuses.borrow_and_update().clone();
+            status.is_empty = !self.server.has_data();
             let is_published = published.as_ref().is_some_and(|old: &Status| {
                 let mut new = status.clone();
                 if at.elapsed() < PUBLISH_INTERVAL {
@@ -302,7 +307,7 @@ impl Node {
                 }
                 new == *old
             });
-            // It also changes with the data, of which the status says nothing.
+            // It also changes with the first promotion, of which the status says nothing.
             let candidate = self.candidate(&status);
             if reported != Some(candidate) && self.role.report(candidate).await.is_ok() {
                 reported = Some(candidate);
@@ -320,7 +325,7 @@ impl Node {
     }
 
     fn candidate(&self, status: &Status) -> Candidate {
-        let has_nothing = self.decided().primary.is_some() && !self.server.has_data();
+        let has_nothing = self.decided().primary.is_some() && status.is_empty;
         let priority = self.config.tags.priority();
         Candidate {
             position: status.position >> STEP_BITS,
@@ -793,6 +798,10 @@ impl Node {
         let Some(role) = self.role.state().filter(|it| it.epoch != epoch) else {
             return Err(format!("{last} is the primary: `switchover` loses nothing").into());
         };
+        let statuses = self.statuses().await;
+        if statuses.iter().any(|it| it.node == node && it.is_empty) {
+            return Err(format!("{node} has no data: name another node").into());
+        }
         if self.was_recovered_between(epoch, role.epoch).await? {
             // An epoch of this generation ends the wait, and is below that of the next promotion.
             epoch = Epoch(role.epoch.0 - 1);
