@@ -643,8 +643,12 @@ async fn program_starts_again_after_its_agent_was_frozen_during_a_pause() {
     paused.expect("a quorum");
     let agent = Pid::from_child(cluster.agent.as_ref().expect("it runs"));
     kill_process(agent, Signal::STOP).expect("it is ours");
-    // The lease runs on the clock of the other process.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    // Without a second node to confirm the suspicion, this takes longer than the lease.
+    let is_dead = async || {
+        let members = cluster.node.get_cluster_members().await.expect("it runs");
+        members.iter().any(|it| !it.state.is_live())
+    };
+    cluster.until("it is declared dead", is_dead).await;
     kill_process(agent, Signal::CONT).expect("it is ours");
     cluster.until("it starts again", has_started).await;
 }
