@@ -58,7 +58,7 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
     let mut faults = plan.faults.iter().map(|it| &it.fault);
     if let Some(it) = faults.find(|it| matches!(it, Fault::Restart(Some(Who::Role(_)), _))) {
         warnings.push(format!(
-            "`{it}` names a node that runs: write `restart all`, or `restart after` with the crash"
+            "`{it}` does nothing, because that node runs: write `restart all` or `restart after`"
         ));
     }
     warnings.extend(hostile_voter(plan));

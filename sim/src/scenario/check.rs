@@ -24,6 +24,11 @@ const END_MAX: Span = Span::from_ms(24 * 3_600_000);
 /// by node id, of `leader` and of `follower` are summed separately.
 const JUMPS_MAX: Span = Span::from_ms(36_500 * 24 * 3_600_000);
 
+/// Whether a fault may hit a node. `leader` and `follower` may turn out to be any node.
+fn may_hit(fault: &Fault, who: &Who) -> bool {
+    (fault.names().iter()).any(|it| it == who || matches!(it, Who::Role(_)))
+}
+
 impl Draft {
     /// Sets the default end and runs all checks on the whole plan.
     pub(super) fn check(&mut self) {
@@ -33,6 +38,7 @@ impl Draft {
         self.check_restarts();
         self.check_hostile();
         self.check_settings();
+        self.drop_early_repairs();
     }
 
     /// Reports everything in the plan that the engine does not support.
@@ -147,22 +153,20 @@ impl Draft {
         let mut absent = Vec::new();
         let scheduled_faults = || self.scheduled_faults.iter().zip(&self.plan.faults);
         let was_injected = |is: fn(&Fault) -> bool, who: &Who, before: &Drawn| {
-            let mut earlier = scheduled_faults().filter(|((_, at), _)| at.value <= before.value);
-            // `leader` and `follower` may turn out to be any node.
-            let is_hit = |it: &Who| it == who || matches!(it, Who::Role(_));
-            earlier.any(|(_, it)| is(&it.fault) && it.fault.names().iter().any(is_hit))
+            let mut earlier = scheduled_faults().filter(|((_, at), _)| at.low <= before.high);
+            earlier.any(|(_, it)| is(&it.fault) && may_hit(&it.fault, who))
         };
         for ((place, at), scheduled) in scheduled_faults() {
             let fault = &scheduled.fault;
             if let Fault::Restart(Some(who @ Who::Node(n)), _) = fault
                 && !was_injected(|it| matches!(it, Fault::Crash(..)), who, at)
             {
-                problems.push(place.conflict(format!("n{n} never crashed before {}", at.value)));
+                problems.push(place.conflict(format!("n{n} never crashed before {}", at.high)));
             }
             if let Fault::Resume(who @ Who::Node(n)) = fault
                 && !was_injected(|it| matches!(it, Fault::Pause(_)), who, at)
             {
-                problems.push(place.conflict(format!("n{n} was never paused before {}", at.value)));
+                problems.push(place.conflict(format!("n{n} was never paused before {}", at.high)));
             }
             if let Fault::Join(who @ Who::Node(n)) = fault
                 && self.plan.is_there(*n)
@@ -171,8 +175,7 @@ impl Draft {
                     who,
                     at,
                 )
-                && !scheduled_faults()
-                    .any(|((_, t), it)| t.value <= at.value && it.fault.admits(*n))
+                && !scheduled_faults().any(|((_, t), it)| t.low <= at.high && it.fault.admits(*n))
             {
                 if self.is_there_under_all_seeds(*n) {
                     let what = format!("n{n} is in the cluster already and never left");
@@ -186,6 +189,30 @@ impl Draft {
         }
         self.problems.extend(problems);
         self.plan.absent.extend(absent);
+    }
+
+    /// Drops each restart or resume that this seed has drawn before its crash or pause. It has
+    /// nothing to repair, and would make the saved plan invalid.
+    fn drop_early_repairs(&mut self) {
+        for index in (0..self.plan.faults.len()).rev() {
+            let repair = &self.plan.faults[index];
+            let (Fault::Restart(Some(who @ Who::Node(_)), _) | Fault::Resume(who @ Who::Node(_))) =
+                &repair.fault
+            else {
+                continue;
+            };
+            let is_repaired = |fault: &Fault| {
+                matches!(
+                    (fault, &repair.fault),
+                    (Fault::Crash(..), Fault::Restart(..)) | (Fault::Pause(_), Fault::Resume(_))
+                )
+            };
+            let mut earlier = self.plan.faults.iter().filter(|it| it.at <= repair.at);
+            if !earlier.any(|it| is_repaired(&it.fault) && may_hit(&it.fault, who)) {
+                self.plan.faults.remove(index);
+                self.scheduled_faults.remove(index);
+            }
+        }
     }
 
     /// Whether a fault names the node before its first join, whatever the seed draws.

@@ -161,7 +161,7 @@ fn expectation_in_the_line_of_every_checks_each_repetition() {
 #[test]
 fn plan_of_a_repair_inside_the_window_of_its_fault_is_valid() {
     for (fault, repair) in [("crash", "restart"), ("pause", "resume"), ("leave", "join")] {
-        let text = format!("between 2s and 4s {fault} n1\nat 3s {repair} n1");
+        let text = format!("between 2s and 4s {fault} n1\nevery 1s from 2s to 4s {repair} n1");
         let scenario = Scenario::parse("t", &text).unwrap();
         for seed in 1..=20 {
             let saved = scenario.plan(seed).unwrap().to_text();
