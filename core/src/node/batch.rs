@@ -95,7 +95,7 @@ impl Proposed {
         self.0.iter().map(|(_, envelope)| &envelope.command)
     }
 
-    /// Whether one of them drains this boot.
+    /// Whether a pending proposal drains this boot.
     pub(super) fn drains(&self, boot: Peer) -> bool {
         use PlacementCommand::{Drain, RestartNode};
         self.commands().any(|it| {

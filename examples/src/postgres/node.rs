@@ -307,7 +307,7 @@ impl Node {
                 }
                 new == *old
             });
-            // It also changes with the first promotion, of which the status says nothing.
+            // It also changes with the first promotion, which the status does not report.
             let candidate = self.candidate(&status);
             if reported != Some(candidate) && self.role.report(candidate).await.is_ok() {
                 reported = Some(candidate);

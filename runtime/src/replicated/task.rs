@@ -310,6 +310,7 @@ impl<M: StateMachine> Task<M> {
                 Work::Confirmed { answer, waiters } => {
                     results.confirmed.push(self.on_confirmed(answer, waiters));
                 }
+                Work::Halt { .. } if self.slot.halted.get().is_some() => {}
                 Work::Halt { reason } => self.halt(&reason, &mut results),
                 work @ (Work::Save { .. } | Work::Sync { .. } | Work::Open { .. }) => {
                     let mut applied = replica.applied();
