@@ -262,13 +262,18 @@ impl<S: Runtime> Builder<S> {
     /// ```
     /// # use quorate_runtime::{Builder, Operation, control, core::node::Command, runtime::Runtime};
     /// # fn narrowed<S: Runtime>(builder: Builder<S>) -> Builder<S> {
-    /// // Clients write under the role `billing` only.
+    /// // Clients write registers under the role `billing` only, and cannot use the state `keys`.
     /// builder.authorize(|_holder, operation| match operation {
     ///     Operation::Command(Command::Propose {
     ///         command:
     ///             control::Command::Write { role, .. } | control::Command::WriteIf { role, .. },
     ///         ..
     ///     }) => role.as_str() == "billing",
+    ///     Operation::Command(Command::Propose {
+    ///         command: control::Command::Machine(command),
+    ///         ..
+    ///     }) => command.machine.as_str() != "keys",
+    ///     Operation::Ask(state) => state.as_str() != "keys",
     ///     _ => true,
     /// })
     /// # }

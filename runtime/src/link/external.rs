@@ -14,7 +14,7 @@ pub(crate) mod serving;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use quorate_core::id::NodeId;
+use quorate_core::id::{MachineName, NodeId};
 use quorate_core::node::Command;
 use quorate_core::node::access::Right;
 
@@ -41,8 +41,11 @@ pub enum Operation<'a> {
     /// Send messages and requests to the host. This is checked when a connection begins, at a
     /// reload and once a minute, not for each message. A changed answer ends the connection.
     Send,
-    /// Give the node a command.
+    /// Give the node a command. Commands for a replicated state come as a proposal of
+    /// `control::Command::Machine`, which names the state.
     Command(&'a Command),
+    /// Ask this replicated state questions. `Command::ConfirmRead` must be allowed, too.
+    Ask(&'a MachineName),
     /// Read a page, as the node answers it over HTTP, or its recordings. The path includes its
     /// query, as in `/cluster?links=false`.
     Page(&'a str),
@@ -57,7 +60,7 @@ impl Operation<'_> {
             Operation::Command(command) => Right::of(command),
             // Recordings contain every message of the node.
             Operation::Page(path) if path.starts_with(RECORDINGS) => Right::Administer,
-            Operation::Page(_) => Right::Read,
+            Operation::Ask(_) | Operation::Page(_) => Right::Read,
         }
     }
 }

@@ -91,6 +91,11 @@ impl Request {
         }
     }
 
+    /// The state that the request reads, if it holds questions.
+    pub(crate) fn asked_state(&self) -> Option<&MachineName> {
+        matches!(self.what, RequestKind::Ask { .. }).then_some(&self.machine)
+    }
+
     fn machine_command(&self) -> MachineCommand {
         MachineCommand {
             machine: self.machine.clone(),

@@ -396,6 +396,29 @@ impl<C: Serialize + DeserializeOwned + Send + Sync + 'static> StateMachine for T
     }
 }
 
+#[tokio::test]
+async fn host_can_forbid_questions_to_one_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let builder = test_cluster.node::<TokioRuntime>(1, 1).authorize(|_, operation| {
+        !matches!(operation, quorate_runtime::Operation::Ask(it) if it.as_str() == "secret")
+    });
+    let manager = builder.build().await.expect("a node");
+    manager.start().await.expect("it starts");
+    let name = format!("client-billing.{CLUSTER}.quorate");
+    let identity = test_cluster.authority.certificates_for(&[name]).identity();
+    let client = Client::<TokioRuntime>::connect(&identity, manager.local_addr()).await;
+    let client = client.expect("connected");
+    let ask = async |name| {
+        let state = manager.replicated::<Tally<bool>>(name).await;
+        state.expect("it runs").answer(|_, question: bool| question);
+        let remote = client.replicated::<Tally<bool>>(name).expect("a name");
+        remote.ask(true).await
+    };
+    assert_eq!(ask("public").await, Ok(true));
+    assert!(matches!(ask("secret").await, Err(Error::Forbidden { .. })));
+}
+
 /// On one thread, all calls are queued before the first request leaves, so they share it.
 #[tokio::test]
 async fn undecodable_command_or_question_of_a_client_fails_without_those_sent_with_it() {

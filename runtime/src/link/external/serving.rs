@@ -113,9 +113,15 @@ impl ExternalRequest {
                 .access
                 .authorize(holder, Operation::Command(command)),
             ExternalRequest::Page(path) => context.access.authorize(holder, Operation::Page(path)),
-            ExternalRequest::State(request) => context
-                .access
-                .authorize(holder, Operation::Command(&request.as_command())),
+            ExternalRequest::State(request) => {
+                if let Some(state) = request.asked_state() {
+                    context.access.authorize(holder, Operation::Ask(state))?;
+                }
+                let command = request.as_command();
+                context
+                    .access
+                    .authorize(holder, Operation::Command(&command))
+            }
         }
     }
 
