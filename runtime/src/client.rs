@@ -332,7 +332,8 @@ impl<S: Runtime> Client<S> {
     /// # Errors
     /// [`Error::Forbidden`] names the rule that forbids the command; [`Error::Refused`] when the
     /// node cannot execute it. [`Error::Timeout`] after 30 s. A `Command::Leave` can take longer
-    /// than that and goes on: ask again to wait for it.
+    /// than that and goes on: ask again to wait for it. [`Error::PeerBusy`] while 64 other commands
+    /// of this client and its clones are under way.
     pub async fn ask(&self, command: Command) -> Result<Answer, Error> {
         let needs_quorum = matches!(
             command,

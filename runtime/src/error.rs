@@ -173,7 +173,7 @@ pub enum Error {
     },
     /// The control log refused the command, so it changed nothing. With `Refused::Superseded`, an
     /// earlier attempt under the same request id may have taken effect.
-    #[error("not done: {0}")]
+    #[error("refused: {0}")]
     NotDecided(control::Refused),
     /// Peers answered at the addresses, but every connection was refused. The node keeps trying.
     #[error("not connected yet, still trying{}", lines(refusals.iter().map(answered)))]
@@ -427,8 +427,9 @@ pub enum Error {
         /// The log index at which the command took effect.
         index: LogIndex,
     },
-    /// This version cannot use the node's answer. If the node's is the same, that is a bug.
-    #[error("cannot use the node's answer; if both sides run the same version, please report this")]
+    /// This side cannot use the node's answer. The versions differ, or a client expects another
+    /// type from a replicated state than the host returns. Otherwise it is a bug.
+    #[error("cannot use the node's answer: check that both sides use the same types and version")]
     WrongAnswer,
 }
 

@@ -254,7 +254,7 @@ pub enum Refusal {
     /// request.
     #[error(
         "no answer in time: the command may still take effect. To repeat commands safely, give \
-         each a client and a request (`propose_as`)"
+         each a client and a request (`propose_as`, `apply_as`)"
     )]
     Unknown,
     /// Too many proposals wait here, or too much waits at the leader to be committed. This one has
