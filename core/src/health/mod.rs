@@ -788,8 +788,7 @@ impl Health {
         }
         if self.dial_timer.fire(cx.now) {
             let unreachable = self.unreachable.iter();
-            let addresses =
-                unreachable.filter_map(|node| cx.cluster.membership.live_address(*node));
+            let addresses = unreachable.flat_map(|node| cx.cluster.membership.addresses_of(*node));
             cx.out.extend(addresses.map(Output::Dial));
         }
         if !self.dial_timer.is_set() {

@@ -162,6 +162,23 @@ fn a_member_is_unreachable_after_its_connection_was_missing_for_the_set_time() {
     );
 }
 
+#[test]
+fn unreachable_member_is_also_dialled_at_the_seed_where_it_has_answered() {
+    use crate::membership::Input::{Alias, Seek};
+    let mut scenario = Scenario::of(3);
+    for (node, address) in [(NodeId(2), address(12)), (NodeId(3), address(13))] {
+        for input in [Seek { address }, Alias { node, address }] {
+            (scenario.owners.membership).step(Time::ZERO, input, &mut Vec::new());
+        }
+    }
+    scenario.disconnect(2);
+    scenario.run(UNREACHABLE * 2);
+    assert_eq!(
+        BTreeSet::from_iter(scenario.dialed),
+        [2, 12].map(address).into()
+    );
+}
+
 /// Nodes join, and none connects.
 fn join(scenario: &mut Scenario, ids: core::ops::RangeInclusive<u64>) {
     for node in ids {

@@ -203,6 +203,16 @@ impl Membership {
         known.is_some_and(|it| self.connected.is_up(it.peer()))
     }
 
+    /// The addresses of a live member: the one that it announces, and the seeds at which it has
+    /// answered. A host with several networks may announce one that this node cannot reach.
+    pub(crate) fn addresses_of(&self, node: NodeId) -> BTreeSet<SocketAddr> {
+        let Some(announced) = self.live_address(node) else {
+            return BTreeSet::new();
+        };
+        let seeds = self.rejoin.seeds.iter().filter(|it| it.node == Some(node));
+        seeds.map(|it| it.address).chain([announced]).collect()
+    }
+
     /// Whether this node has seeds, and has learned of no other member yet. Its own second address
     /// may count as a seed, because the runtime refuses that connection.
     pub(crate) fn awaits_seeds(&self) -> bool {
