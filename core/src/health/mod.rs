@@ -811,9 +811,21 @@ impl Health {
             self.stats.links_degraded += u64::from(link.state != LinkState::Good);
             out.push(Output::Link(*link));
         }
-        self.publish_links(now, !findings.changed.is_empty(), out);
+        let mut published = self.published_links.0.iter();
+        let has_changed = !findings.changed.is_empty()
+            || published.any(|link| self.was_cut_or_restored(link, cx.cluster));
+        self.publish_links(now, has_changed, out);
         if !cx.cluster.direct.is_empty() {
             self.monitor_timer.set(now + interval);
+        }
+    }
+
+    /// Whether the link with a live member was cut or restored after it was published.
+    fn was_cut_or_restored(&self, old: &PublishedLink, cluster: &Cluster<'_>) -> bool {
+        let works = || (self.monitor.to_publish()).any(|it| it.node == old.node && it.quality > 0);
+        match old.quality {
+            0 => cluster.is_direct(old.node) && works(),
+            _ => self.unreachable.contains(&old.node) && !works(),
         }
     }
 

@@ -53,6 +53,11 @@ struct MemberLinks {
     published: Vec<(u16, u8)>,
 }
 
+/// The latency that a published link adds to a route. Nothing comes through one without quality.
+fn route_latency((latency, quality): (u16, u8)) -> u16 {
+    if quality == 0 { NO_ROUTE } else { latency }
+}
+
 impl MemberLinks {
     fn find(&self, to: u16) -> Option<usize> {
         self.links.iter().position(|link| link.to == to)
@@ -144,19 +149,14 @@ impl LinkTable {
             else {
                 continue;
             };
-            // Nothing comes through a link without quality.
-            let published = if link.quality == 0 {
-                NO_ROUTE
-            } else {
-                link.latency
-            };
+            let published = route_latency((link.latency, link.quality));
             let back = self
                 .merge_reverse_latency(to, owner, published, near)
                 .unwrap_or(published);
             let (latency, least) = (published.max(back), published.min(back));
             disputed += u64::from(latency != NO_ROUTE && latency - least > least.max(DISPUTED));
             row.links.push(Link { to, latency });
-            row.published.push((published, link.quality));
+            row.published.push((link.latency, link.quality));
         }
         let old = core::mem::take(&mut self.rows[usize::from(owner)]);
         for (at, old) in old.links.iter().enumerate() {
@@ -179,7 +179,7 @@ impl LinkTable {
     ) -> Option<u16> {
         let row = &mut self.rows[usize::from(owner)];
         let at = row.find_near(to, near)?;
-        let (published, _) = row.published[at];
+        let published = route_latency(row.published[at]);
         row.links[at].latency = published.max(least);
         Some(published)
     }

@@ -343,6 +343,32 @@ fn a_list_is_bounded() {
 }
 
 #[test]
+fn link_is_published_when_it_is_cut_and_when_it_is_restored() {
+    let mut scenario = Scenario::of(3);
+    let took = Duration::from_millis(4);
+    let read_later = |scenario: &mut Scenario| {
+        for _second in 0..15 {
+            for node in [2, 3].map(NodeId) {
+                if scenario.owners.direct.contains(&node) {
+                    scenario.input(Input::RoundTrip { node, took });
+                }
+            }
+            scenario.run(Duration::from_secs(1));
+        }
+        assert_eq!(scenario.links.len(), 1);
+        let (owner, links) = (peer(2), scenario.links.remove(0));
+        scenario.input(Input::LinksPublished { owner, links });
+        let (_, link) = scenario.health.links_of_others().next().expect("a link");
+        (link.quality > 0, link.latency)
+    };
+    assert_eq!(read_later(&mut scenario), (true, 400));
+    scenario.disconnect(3);
+    assert_eq!(read_later(&mut scenario), (false, 400));
+    scenario.connect(3);
+    assert_eq!(read_later(&mut scenario), (true, 400));
+}
+
+#[test]
 fn measured_links_are_published_and_read_by_others() {
     let mut scenario = Scenario::of(3);
     let interval = Config::LAN.latency_interval;
