@@ -136,7 +136,7 @@ pub(crate) async fn dial_through<S: Runtime>(
     address: SocketAddr,
 ) {
     let limit = context.transport.hello_timeout;
-    let connecting = async {
+    let connect = || async {
         let stream = context.runtime.connect(relay_address).await?;
         let mut socket = Socket::new(&context, stream);
         let preamble = Preamble::Forward {
@@ -146,17 +146,24 @@ pub(crate) async fn dial_through<S: Runtime>(
         socket.writer.write_all(&preamble.encode()).await?;
         Ok::<_, io::Error>(socket)
     };
-    let connected = context.runtime.within(limit, connecting);
-    if let Some(Some(Ok(socket))) = context.tasks.until_stopped(connected).await {
+    for _attempt in 0..2 {
+        let connected = context.runtime.within(limit, connect());
+        let Some(Some(Ok(socket))) = context.tasks.until_stopped(connected).await else {
+            return;
+        };
         let origin = Origin::Dialed {
             expected: Some(node),
             is_solicited: false,
             relay: Some(relay),
         };
-        if !run_connection(context.clone(), socket, address, origin, None).await {
-            let shown = authenticate_at(&context, relay.node, relay_address);
-            let shown = context.runtime.within(limit, shown);
-            let _next_time = context.tasks.until_stopped(shown).await;
+        if run_connection(context.clone(), socket, address, origin, None).await {
+            return;
+        }
+        let shown = authenticate_at(&context, relay.node, relay_address);
+        let shown = context.runtime.within(limit, shown);
+        let is_shown = context.tasks.until_stopped(shown).await == Some(Some(Some(())));
+        if !is_shown || context.directory.connected(node).is_some() {
+            return;
         }
     }
 }
