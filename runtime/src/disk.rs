@@ -664,6 +664,18 @@ fn sync(directory: Option<&File>) -> io::Result<()> {
 #[cfg(unix)]
 fn check_path(open: &File, path: &Path) -> io::Result<()> {
     use std::os::unix::fs::MetadataExt as _;
+    // Once the times of a file were read, Linux updates its inode at the next write. That makes a
+    // sync take half as long again, so this asks only for the identity first.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
+        let identity = |it: Statx| (it.stx_dev_major, it.stx_dev_minor, it.stx_ino);
+        let ours = statx(open, "", AtFlags::EMPTY_PATH, StatxFlags::INO).map(identity);
+        let found = statx(CWD, path, AtFlags::empty(), StatxFlags::INO).map(identity);
+        if ours.is_ok() && ours == found {
+            return Ok(());
+        }
+    }
     let ours = open.metadata()?;
     let is_gone = match path.metadata() {
         Ok(found) => (found.dev(), found.ino()) != (ours.dev(), ours.ino()),

@@ -344,10 +344,9 @@ impl tokio::io::AsyncRead for IncomingStream {
         cx: &mut Context<'_>,
         buffer: &mut tokio::io::ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        use quorate_core::transport::SEGMENT_BYTES;
         // A read returns one piece. Zeroing all of a large buffer each time takes quadratic time.
-        let len = buffer
-            .remaining()
-            .min(quorate_core::transport::SEGMENT_BYTES);
+        let len = buffer.remaining().min(SEGMENT_BYTES);
         let read = AsyncRead::poll_read(self, cx, buffer.initialize_unfilled_to(len));
         read.map_ok(|len| buffer.advance(len))
     }

@@ -192,7 +192,8 @@ impl<W> Traffic<W> {
         outgoing: Outgoing<'_>,
     ) -> Result<u64, SubmitError> {
         let place @ WaiterKey(priority, position) = place.into();
-        // Otherwise the senders would fill one session after the other, and wait for each to end.
+        // Waiters fail with their session if the peer is gone. They would otherwise fill one new
+        // session after the other, and wait for each to end.
         let has_lost_session = |it: &Blocked| it.session != self.session.id();
         if !self.is_connected() && self.blocked.get(&place).is_some_and(has_lost_session) {
             return Err(SubmitError::NoConnection);
