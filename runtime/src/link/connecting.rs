@@ -162,6 +162,7 @@ pub(crate) async fn dial_through<S: Runtime>(
         let shown = authenticate_at(&context, relay.node, relay_address);
         let shown = context.runtime.within(limit, shown);
         let is_shown = context.tasks.until_stopped(shown).await == Some(Some(Some(())));
+        // A late call through a relay would disturb a connection that has come up meanwhile.
         if !is_shown || context.directory.connected(node).is_some() {
             return;
         }
