@@ -92,7 +92,12 @@ fn oversized_row_does_not_roll_back_earlier_rows() {
 #[test]
 fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
     let directory = tempfile::tempdir().expect("a directory");
-    let mut database = Sqlite::open(&directory.path().join("n1.db")).expect("a database");
+    let file = directory.path().join("n1.db");
+    // A file may have a full-text index already.
+    let index = "CREATE VIRTUAL TABLE f USING fts5(a)";
+    let created = rusqlite::Connection::open(&file).and_then(|it| it.execute_batch(index));
+    created.expect("an index");
+    let mut database = Sqlite::open(&file).expect("a database");
     let statements = [
         ("CREATE TABLE c (x REFERENCES quorate (applied))", true),
         ("CREATE UNIQUE INDEX i ON quorate (applied)", false),
@@ -123,7 +128,9 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
             "CREATE TABLE t (a INTEGER PRIMARY KEY AUTOINCREMENT)",
             false,
         ),
-        ("CREATE VIRTUAL TABLE f USING fts5(a)", false),
+        ("CREATE VIRTUAL TABLE g USING fts5(a)", false),
+        ("INSERT INTO f VALUES ('word')", true),
+        ("DELETE FROM f_data WHERE id > 1", false),
         (
             "INSERT INTO u WITH n(i) AS (SELECT 1 UNION SELECT i FROM n) SELECT i FROM n",
             false,
