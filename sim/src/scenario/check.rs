@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use super::Limits;
 use super::draft::Draft;
 use super::problem::Place;
-use super::values::Drawn;
 use crate::checkers::Checkers;
 use crate::expect::When;
 use crate::margins::TRANSACTIONS_MARGIN;
@@ -152,67 +151,67 @@ impl Draft {
         let mut problems = Vec::new();
         let mut absent = Vec::new();
         let scheduled_faults = || self.scheduled_faults.iter().zip(&self.plan.faults);
-        let was_injected = |is: fn(&Fault) -> bool, who: &Who, before: &Drawn| {
-            let mut earlier = scheduled_faults().filter(|((_, at), _)| at.low <= before.high);
-            earlier.any(|(_, it)| is(&it.fault) && may_hit(&it.fault, who))
-        };
         for ((place, at), scheduled) in scheduled_faults() {
-            let fault = &scheduled.fault;
-            if let Fault::Restart(Some(who @ Who::Node(n)), _) = fault
-                && !was_injected(|it| matches!(it, Fault::Crash(..)), who, at)
-            {
-                problems.push(place.conflict(format!("n{n} never crashed before {}", at.high)));
-            }
-            if let Fault::Resume(who @ Who::Node(n)) = fault
-                && !was_injected(|it| matches!(it, Fault::Pause(_)), who, at)
-            {
-                problems.push(place.conflict(format!("n{n} was never paused before {}", at.high)));
-            }
-            if let Fault::Join(who @ Who::Node(n)) = fault
-                && self.plan.is_there(*n)
-                && !was_injected(
-                    |it| matches!(it, Fault::Ask(_, NodeCommand::Leave)),
-                    who,
-                    at,
-                )
-                && !scheduled_faults().any(|((_, t), it)| t.low <= at.high && it.fault.admits(*n))
-            {
-                if self.is_there_under_all_seeds(*n) {
-                    let what = format!("n{n} is in the cluster already and never left");
-                    problems.push(place.conflict(what));
-                } else {
-                    // Only this seed puts another fault first. The plan has no windows left to
-                    // show that, so it names the node.
-                    absent.push(*n);
-                }
-            }
+            let repair = &scheduled.fault;
+            let earlier = scheduled_faults().filter(|((_, it), _)| it.low <= at.high);
+            let Some(n) = self.repaired_in_vain(repair, earlier.map(|(_, it)| &it.fault)) else {
+                continue;
+            };
+            let what = if let Fault::Restart(..) = repair {
+                format!("n{n} never crashed before {}", at.high)
+            } else if let Fault::Resume(_) = repair {
+                format!("n{n} was never paused before {}", at.high)
+            } else if self.is_there_under_all_seeds(n) {
+                format!("n{n} is in the cluster already and never left")
+            } else {
+                // Only this seed puts another fault first. The plan has no windows left to show
+                // that, so it names the node.
+                absent.push(n);
+                continue;
+            };
+            problems.push(place.conflict(what));
         }
         self.problems.extend(problems);
         self.plan.absent.extend(absent);
     }
 
-    /// Drops each restart or resume that this seed has drawn before its crash or pause. It has
-    /// nothing to repair, and would make the saved plan invalid.
+    /// Drops each repair that this seed has drawn before its fault. It would make the saved plan
+    /// invalid.
     fn drop_early_repairs(&mut self) {
         for index in (0..self.plan.faults.len()).rev() {
             let repair = &self.plan.faults[index];
-            let (Fault::Restart(Some(who @ Who::Node(_)), _) | Fault::Resume(who @ Who::Node(_))) =
-                &repair.fault
-            else {
-                continue;
-            };
-            let is_repaired = |fault: &Fault| {
-                matches!(
-                    (fault, &repair.fault),
-                    (Fault::Crash(..), Fault::Restart(..)) | (Fault::Pause(_), Fault::Resume(_))
-                )
-            };
-            let mut earlier = self.plan.faults.iter().filter(|it| it.at <= repair.at);
-            if !earlier.any(|it| is_repaired(&it.fault) && may_hit(&it.fault, who)) {
+            let earlier = self.plan.faults.iter().filter(|it| it.at <= repair.at);
+            let earlier = earlier.map(|it| &it.fault);
+            if self.repaired_in_vain(&repair.fault, earlier).is_some() {
                 self.plan.faults.remove(index);
                 self.scheduled_faults.remove(index);
             }
         }
+    }
+
+    /// The node of a restart, resume or rejoin, if none of the `earlier` faults takes it down.
+    fn repaired_in_vain<'a>(
+        &self,
+        repair: &Fault,
+        mut earlier: impl Iterator<Item = &'a Fault>,
+    ) -> Option<u64> {
+        let (Fault::Restart(Some(Who::Node(node)), _)
+        | Fault::Resume(Who::Node(node))
+        | Fault::Join(Who::Node(node))) = *repair
+        else {
+            return None;
+        };
+        let is_first_join = matches!(repair, Fault::Join(_)) && !self.plan.is_there(node);
+        let is_needed = earlier.any(|fault| match (fault, repair) {
+            (Fault::Crash(..), Fault::Restart(..))
+            | (Fault::Pause(_), Fault::Resume(_))
+            | (Fault::Ask(_, NodeCommand::Leave), Fault::Join(_)) => {
+                may_hit(fault, &Who::Node(node))
+            }
+            (_, Fault::Join(_)) => fault.admits(node),
+            _ => false,
+        });
+        (!is_first_join && !is_needed).then_some(node)
     }
 
     /// Whether a fault names the node before its first join, whatever the seed draws.

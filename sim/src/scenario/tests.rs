@@ -171,6 +171,15 @@ fn plan_of_a_repair_inside_the_window_of_its_fault_is_valid() {
 }
 
 #[test]
+fn plan_of_a_running_node_that_joins_before_it_leaves_is_valid() {
+    let text = "at 1s pause n1 for 10ms\nbetween 2s and 8s leave n1\nat 3s join n1";
+    let scenario = Scenario::parse("t", text).unwrap();
+    let saved = Vec::from_iter((1..=20).map(|seed| scenario.plan(seed).unwrap().to_text()));
+    assert!(saved.iter().all(|it| problems(it).is_empty()), "{saved:?}");
+    assert!(saved.iter().any(|it| it.contains("join n1")));
+}
+
+#[test]
 fn restart_of_the_leader_gets_a_warning() {
     let warnings = |text| crate::margins::warnings(&Plan::from_text("t", text).unwrap()).len();
     assert_eq!(warnings("at 2s crash leader\nat 3s restart leader"), 1);
