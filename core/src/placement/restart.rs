@@ -34,9 +34,9 @@ const SPARE_FROM: usize = 5;
 pub(super) struct Restarts {
     /// Which step, and since when this leader waits for its end.
     step: Option<(LogIndex, Option<Peer>, Time)>,
-    /// Since when the restarted node is back and healthy.
-    healthy_since: Option<Time>,
-    /// When it first became unhealthy again. It gets one more timeout from then.
+    /// The boot of the restarted node that is back and healthy, and since when.
+    healthy_since: Option<(Peer, Time)>,
+    /// When it first failed or crashed again. It gets one more timeout from then.
     relapsed: Option<Time>,
     proposed: Option<Time>,
 }
@@ -61,10 +61,15 @@ impl Restarts {
             return review.again_at(proposed + RETRY);
         }
         let mut timeout = plan.schedule.timeout;
-        let next = match plan.current.filter(|_| !mutant!(RestartHurries)) {
-            None => next(plan, cluster),
-            Some(old) if has_restarted(old, cluster) && is_healthy(old.node, cluster) => {
-                let verified = *self.healthy_since.get_or_insert(now) + plan.schedule.verify;
+        let current = plan.current.filter(|_| !mutant!(RestartHurries));
+        let back = current.and_then(|old| healthy_successor(old, cluster));
+        // A supervisor can replace a crashed process before anybody suspects it.
+        let back = back.filter(|new| self.healthy_since.is_none_or(|(known, _)| known == *new));
+        let next = match (current, back) {
+            (None, _) => next(plan, cluster),
+            (Some(_), Some(new)) => {
+                let (_, healthy_since) = *self.healthy_since.get_or_insert((new, now));
+                let verified = healthy_since + plan.schedule.verify;
                 if now < verified {
                     return review.again_at(verified.min(now + POLL));
                 }
@@ -72,7 +77,7 @@ impl Restarts {
                 since = verified;
                 next(plan, cluster)
             }
-            Some(old) => {
+            (Some(old), None) => {
                 if self.healthy_since.take().is_some() {
                     self.relapsed.get_or_insert(now);
                 }
@@ -99,15 +104,16 @@ impl Restarts {
     }
 }
 
-fn has_restarted(old: Peer, cluster: &Cluster<'_>) -> bool {
-    let member = cluster.membership.member(old.node);
-    member.is_some_and(|member| member.peer().boot > old.boot)
+/// A later boot of the same node, if there is one and it is healthy.
+fn healthy_successor(old: Peer, cluster: &Cluster<'_>) -> Option<Peer> {
+    let new = cluster.membership.member(old.node)?.peer();
+    (new.boot > old.boot && is_healthy(old.node, cluster)).then_some(new)
 }
 
 /// The node to restart next, or why there is none: all are done, or the cluster needs it (I1).
 fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     // One that has restarted by itself in the meantime is not restarted again, but must be healthy.
-    let is_done = |peer: Peer| has_restarted(peer, cluster) && is_healthy(peer.node, cluster);
+    let is_done = |peer: Peer| healthy_successor(peer, cluster).is_some();
     let is_due = |peer: &&Peer| !is_done(**peer) && !cluster.has_left(peer.node);
     let waiting = plan.schedule.nodes.iter().filter(is_due);
     let order = |peer: &&Peer| {

@@ -1867,6 +1867,18 @@ mod restarts {
     }
 
     #[test]
+    fn node_that_crashes_and_returns_at_once_does_not_pass_its_verification() {
+        let mut cluster = Cluster::new(&[1, 2, 3]);
+        assert_eq!(cluster.at(1), Ok(Some(2)));
+        let mut boots_anew = |second| {
+            (cluster.fixture).set_member(peer(2, second), MemberState::Alive, |_| {});
+            cluster.at(second)
+        };
+        (2..=22).for_each(|second| assert_eq!(boots_anew(second), Ok(Some(2))));
+        assert_eq!(boots_anew(23), Err(RestartEnd::NotBack { node: NodeId(2) }));
+    }
+
+    #[test]
     fn restart_stops_when_a_node_restarts_before_its_turn_and_dies() {
         let mut cluster = Cluster::new(&[1, 2, 3, 4, 5, 6, 7]);
         assert_eq!(cluster.at(1), Ok(Some(2)));
