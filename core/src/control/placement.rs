@@ -161,6 +161,8 @@ pub struct RestartPlan {
     pub schedule: RestartSchedule,
     /// The boot that restarts now.
     pub current: Option<Peer>,
+    /// The nodes whose turn has begun, in that order.
+    pub turns: Vec<NodeId>,
     /// How many have restarted and are healthy again.
     pub done: u32,
     /// How it ended, if it did.
@@ -184,7 +186,7 @@ pub enum RestartEnd {
     },
     /// A node did not come back, or was not healthy.
     NotBack {
-        /// The node that was restarted last, or was to be next.
+        /// A node that was restarted, or was to be next.
         node: NodeId,
     },
     /// An operator or a host cancelled it.
@@ -207,9 +209,9 @@ impl fmt::Display for RestartEnd {
             ),
             RestartEnd::NotBack { node } => write!(
                 f,
-                "stopped: {node} did not come back in time, or was removed, suspected, behind, \
-                 draining or the only link between the other voters; see its log and whether a \
-                 supervisor starts it, then begin again"
+                "stopped: {node} did not come back in time, or was dead, removed, suspected, \
+                 behind, draining or the only link between the other voters; see its log and \
+                 whether a supervisor starts it, then begin again"
             ),
             RestartEnd::Cancelled => f.write_str("cancelled"),
         }
@@ -278,7 +280,9 @@ impl PlacementState {
                 .all(|it| *it <= LEASE_MAX)
             && self.draining.len() <= DRAINING_MAX
             && self.pause.is_none_or(|(at, _)| at <= applied)
-            && plan.is_none_or(|it| it.id <= applied && it.schedule.nodes.len() <= DRAINING_MAX)
+            && plan.is_none_or(|it| {
+                it.id <= applied && it.turns.len() + it.schedule.nodes.len() <= DRAINING_MAX
+            })
     }
 
     pub(super) fn apply(
@@ -319,6 +323,7 @@ impl PlacementState {
                 plan.schedule.nodes.remove(place);
                 plan.done = plan.done.saturating_add(u32::from(plan.current.is_some()));
                 plan.current = Some(*peer);
+                plan.turns.push(peer.node);
             }
             PlacementCommand::EndRestart { plan, end } => {
                 let plan = self.plan(*plan)?;
@@ -363,6 +368,7 @@ impl PlacementState {
             id: index,
             schedule: schedule.clone(),
             current: None,
+            turns: Vec::new(),
             done: 0,
             end: None,
         });

@@ -12,6 +12,8 @@
 //! * I2. The plan ends at the first condition that does not hold in time, and says which.
 //! * I3. Outside a pause, the plan ends at once if a node has not stopped yet, and the live voters
 //!   are no majority without it.
+//! * I4. The plan does not go on while a node that it has restarted is suspected or dead: the new
+//!   build may fail later than `verify`.
 
 use core::time::Duration;
 
@@ -110,8 +112,15 @@ fn healthy_successor(old: Peer, cluster: &Cluster<'_>) -> Option<Peer> {
     (new.boot > old.boot && is_healthy(old.node, cluster)).then_some(new)
 }
 
-/// The node to restart next, or why there is none: all are done, or the cluster needs it (I1).
+/// The node to restart next, or why there is none: all are done, or I1 or I4 forbids it.
 fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
+    let mut restarted = (plan.turns.iter()).filter_map(|node| cluster.membership.member(*node));
+    let is_silent = |it: &Member| {
+        matches!(it.state, State::Suspect | State::Dead) && it.node != cluster.me.node
+    };
+    if let Some(Member { node, .. }) = restarted.find(is_silent) {
+        return Err(RestartEnd::NotBack { node });
+    }
     // One that has restarted by itself in the meantime is not restarted again, but must be healthy.
     let is_done = |peer: Peer| healthy_successor(peer, cluster).is_some();
     let is_due = |peer: &&Peer| !is_done(**peer) && !cluster.has_left(peer.node);

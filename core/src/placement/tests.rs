@@ -1879,6 +1879,28 @@ mod restarts {
     }
 
     #[test]
+    fn restart_goes_no_further_while_a_node_that_it_has_verified_is_dead() {
+        for (then, outcome) in [
+            (
+                MemberState::Dead,
+                Err(RestartEnd::NotBack { node: NodeId(2) }),
+            ),
+            (MemberState::Alive, Ok(Some(4))),
+            (MemberState::Left, Ok(Some(4))),
+        ] {
+            let mut cluster = Cluster::new(&[1, 2, 3, 4, 5, 6, 7]);
+            assert_eq!(cluster.at(1), Ok(Some(2)));
+            cluster.restarted(2);
+            assert_eq!([2, 4].map(|at| cluster.at(at)), [Ok(Some(2)), Ok(Some(3))]);
+            cluster.restarted(3);
+            (cluster.fixture).set_member(peer(2, 2), MemberState::Dead, |_| {});
+            assert_eq!([5, 26].map(|at| cluster.at(at)), [Ok(Some(3)); 2]);
+            cluster.fixture.set_member(peer(2, 2), then, |_| {});
+            assert_eq!(cluster.at(27), outcome);
+        }
+    }
+
+    #[test]
     fn restart_stops_when_a_node_restarts_before_its_turn_and_dies() {
         let mut cluster = Cluster::new(&[1, 2, 3, 4, 5, 6, 7]);
         assert_eq!(cluster.at(1), Ok(Some(2)));
