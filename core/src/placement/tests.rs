@@ -585,6 +585,22 @@ mod voters {
     }
 
     #[test]
+    fn vote_waits_for_a_witness_that_is_rebuilt() {
+        let mut fixture = voter_management(&[1, 2, 3], 3);
+        step(&mut fixture, 0, alive(2, None));
+        step(&mut fixture, 0, witness(3));
+        step(&mut fixture, 0, alive(4, None));
+        step(&mut fixture, 1, leading);
+        let demoted = || voters(Voters::of(set(&[1, 2])));
+        assert_eq!(step(&mut fixture.clone(), 2, demoted()), change(&[], &[3]));
+        // Once n4 has replaced the witness, the vote waits for n4 alone.
+        step(&mut fixture, 2, voters(Voters::of(set(&[1, 2, 4]))));
+        assert_eq!(step(&mut fixture, 3, demoted()), change(&[], &[4]));
+        let behind = refused(ChangeRefused::Behind(NodeId(4)));
+        assert_eq!(step(&mut fixture, 3, behind), None);
+    }
+
+    #[test]
     fn witness_that_votes_alone_gives_its_vote_to_a_node_with_data() {
         for target in [1, 3] {
             let mut fixture = voter_management(&[1], target);

@@ -19,7 +19,7 @@
 //! * I3. A witness becomes a voter only as the last of a change, when no other live learner is left
 //!   for that place, or none in a zone that needs the vote; the number of voters is odd then, and
 //!   most of them are live members that are no witnesses. Nor are voters let go where that would
-//!   leave less than such a majority.
+//!   leave less than such a majority. A rebuilt witness gets its own vote back, like any voter.
 //! * I4. A witness that is left as the only voter gives its vote to a learner with data, unless the
 //!   voters can grow: no role is served while only witnesses vote.
 //! * I5. A live voter loses its vote for the sake of zones only if the nodes allow a spread that
@@ -181,14 +181,18 @@ impl VoterManagement {
         let voters = cluster.voters.now();
         if self.voters != *voters {
             let until = now + self.replace_after;
+            // A witness that was swapped out must not get the vote of the next rebuilt node.
+            let is_swap = voters.len() >= self.voters.len();
+            let is_witness = |node: NodeId| members.member(node).is_some_and(|it| it.is_witness);
             let demoted = self.voters.difference(voters);
+            let demoted = demoted.filter(|node| !(is_swap && is_witness(**node)));
             self.kept_for.extend(demoted.map(|node| (*node, until)));
             self.voters.clone_from(voters);
             self.unbalanced = None;
         }
         self.kept_for.retain(|node, until| {
             let member = cluster.membership.member(*node);
-            let stays = member.is_some_and(|it| it.state != State::Left && !it.is_witness);
+            let stays = member.is_some_and(|it| it.state != State::Left);
             now < *until && stays && !voters.contains(node) && !cluster.is_removed_or_leaving(*node)
         });
     }
