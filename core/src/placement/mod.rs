@@ -266,13 +266,13 @@ impl Placer {
         self.voters.observe(now, cluster);
         self.leading = cluster.is_leading.then(|| self.leading.unwrap_or(now));
         let is_paused = self.review_pause(now, cluster, out);
-        let Some(leading) = self.leading.filter(|_| !is_paused) else {
-            // A follower proposes nothing, and neither does a leader in a pause. That includes
-            // sessions: their owners may only look dead. A restart would take one more node away.
+        if is_paused || self.leading.is_none() {
             self.roles.step_down();
             self.voters.step_down();
-            (self.sessions, self.restarts) = Default::default();
-            self.leader_deadline = self.resume.deadline(Wake::Placement);
+            self.restarts = Restarts::default();
+        }
+        let Some(leading) = self.leading else {
+            (self.sessions, self.leader_deadline) = Default::default();
             return;
         };
         let review = &mut Review {
@@ -281,13 +281,19 @@ impl Placer {
             cluster,
             outage: &self.outage,
             out,
-            deadline: None,
+            deadline: self.resume.deadline(Wake::Placement),
         };
-        self.roles.review(&self.configured, review);
-        self.voters.review(review);
-        self.sessions.review(review);
-        self.restarts.review(review);
-        self.cleanup.review(review);
+        if is_paused {
+            // Nodes may only look dead now, and a rolling restart would take one more away. But
+            // sessions that have lost a copy need another before the next node restarts.
+            self.sessions.review(review);
+        } else {
+            self.roles.review(&self.configured, review);
+            self.voters.review(review);
+            self.sessions.review(review);
+            self.restarts.review(review);
+            self.cleanup.review(review);
+        }
         self.leader_deadline = review.deadline;
     }
 

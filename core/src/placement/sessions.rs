@@ -23,6 +23,8 @@
 //!   leader cancels all moves at the first trouble, and when none has ended for [`STABLE_FOR`]. It
 //!   cannot do so while placement is paused. A target for a draining backup is never cancelled for
 //!   another node's trouble. If it fails or is stuck, the leader names another one.
+//! * I6: during a pause a bucket gets a new replica only if a live node certainly has its only
+//!   copy: the other replica has restarted, or there is none. A restarted target is dropped.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -86,6 +88,10 @@ impl SessionPlacement {
         let lags = |it: &Peer| is_stalled(cluster, *it) || review.is_behind(it.node);
         plan.in_doubt = review.outage.in_doubt(cluster).map(|it| it.0).collect();
         plan.lagging = members.values().map(Member::peer).filter(lags).collect();
+        if placement.pause.is_some() {
+            *self = SessionPlacement::default();
+            return self.propose(plan.replace_restarted(buckets), review);
+        }
         let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
         let may_move = placement.running_restart().is_none() && plan.are_holders_healthy();
         let is_replacing = plan.draining.iter().any(|it| plan.held(*it)[AS_BACKUP] > 0);
@@ -108,7 +114,7 @@ impl SessionPlacement {
         if placements.is_empty() && may_move && is_due {
             placements = plan.moves(buckets);
         }
-        self.proposed = placements.first().map(|it| (now, it.bucket, it.expected));
+        self.propose(placements, review);
         if !plan.lagging.is_empty() {
             // No input reports that a node follows the log again.
             review.again_at(now + STABLE_FOR);
@@ -116,13 +122,19 @@ impl SessionPlacement {
         if self.proposed.is_some() {
             // If the proposal is lost, no change will start the timer.
             self.stable.set(self.resumes_at.max(now + STABLE_FOR));
-            review.again_at(now + RETRY);
-            let buckets = placements;
-            review.propose(Command::Sessions(SessionCommand::Place { buckets }));
         } else if is_waiting {
             review.again_at(grace_end);
         } else if let Some(due) = self.stable.deadline(Wake::Placement) {
             review.again_at(due.at);
+        }
+    }
+
+    fn propose(&mut self, buckets: Vec<Placement>, review: &mut Review) {
+        let now = review.now;
+        self.proposed = buckets.first().map(|it| (now, it.bucket, it.expected));
+        if self.proposed.is_some() {
+            review.again_at(now + RETRY);
+            review.propose(Command::Sessions(SessionCommand::Place { buckets }));
         }
     }
 }
@@ -189,6 +201,28 @@ impl<'a> Plan<'a> {
             return Vec::new();
         }
         let placed = (0..BUCKETS).filter_map(|number| self.place(number, buckets.get(number)));
+        placed.take(PLACED_MAX).collect()
+    }
+
+    /// The placements that a pause allows (I6).
+    fn replace_restarted(&mut self, buckets: &Buckets) -> Vec<Placement> {
+        let members = self.members;
+        let member = |peer: Peer| members.get(&peer.node);
+        let has_restarted = |peer| member(peer).is_some_and(|it| it.peer().boot > peer.boot);
+        let is_alive =
+            |peer| member(peer).is_some_and(|it| it.peer() == peer && it.state == State::Alive);
+        if self.is_settled() {
+            return Vec::new();
+        }
+        let placed = buckets.all().iter().filter_map(|(&number, bucket)| {
+            let (owner, backup) = (bucket.owner.peer, bucket.backup.map(|it| it.peer));
+            let has_one_copy = is_alive(owner) && backup.is_none_or(has_restarted)
+                || has_restarted(owner) && backup.is_some_and(is_alive);
+            if has_one_copy {
+                return self.place(number, Some(bucket));
+            }
+            has_restarted(bucket.target?.peer).then(|| with_target(number, bucket, None))
+        });
         placed.take(PLACED_MAX).collect()
     }
 

@@ -1734,6 +1734,52 @@ mod sessions {
     }
 
     #[test]
+    fn pause_lets_a_live_replica_replace_one_that_has_restarted() {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        for node in 1..=3 {
+            step(&mut fixture, 0, alive(peer(node, 1)));
+        }
+        apply_next(&mut fixture, Command::Sessions(SessionCommand::Start));
+        targets(&mut fixture, 0);
+        let before = fixture.owners.state.buckets().all().clone();
+        let lasts = Duration::from_secs(600);
+        apply_next(
+            &mut fixture,
+            Command::Placement(PlacementCommand::Pause { lasts }),
+        );
+        fixture.set_member(peer(2, 2), MemberState::Alive, |_| {});
+        fixture.set_member(peer(3, 1), MemberState::Dead, |_| {});
+        assert_eq!(targets(&mut fixture, 30_000), set(&[]));
+        for (old, new) in before
+            .values()
+            .zip(fixture.owners.state.buckets().all().values())
+        {
+            let [old, new] = [old, new].map(|it| [it.owner.peer, it.backup.unwrap().peer]);
+            match old.contains(&peer(3, 1)) {
+                true => assert_eq!(new, old, "n3 may only look dead"),
+                false => assert_eq!(new, [peer(1, 1), peer(2, 2)]),
+            }
+        }
+    }
+
+    #[test]
+    fn bucket_without_a_backup_gets_one_during_a_pause() {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        step(&mut fixture, 0, alive(peer(1, 1)));
+        apply_next(&mut fixture, Command::Sessions(SessionCommand::Start));
+        targets(&mut fixture, 0);
+        let lasts = Duration::from_secs(600);
+        apply_next(
+            &mut fixture,
+            Command::Placement(PlacementCommand::Pause { lasts }),
+        );
+        fixture.set_member(peer(2, 1), MemberState::Alive, |_| {});
+        targets(&mut fixture, 30_000);
+        let buckets = fixture.owners.state.buckets().all().values();
+        assert_eq!(buckets.filter_map(|it| it.backup).count(), 1024);
+    }
+
+    #[test]
     fn target_that_is_stuck_replacing_a_draining_backup_is_replaced() {
         let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
         for node in 1..=4 {

@@ -85,6 +85,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Pauses the automatic placement of roles, voters and sessions for `lasts`, even if nodes
     /// fail. Use it for maintenance during which healthy nodes look dead. The roles and sessions of
     /// a node that really dies are unavailable until the pause ends, and a rolling restart waits.
+    /// If that node starts again, its sessions go on from their other copy.
     ///
     /// A new pause replaces the one in force, even a longer one; resuming that one then does
     /// nothing. The leader ends the pause when the time is up. Returns the log index of the pause,
