@@ -376,6 +376,16 @@ fn node_leaves_unless_it_is_the_only_bridge_between_the_other_voters() {
         ("nodes 3\nat 5s cut n2 <-> n3", "n2", true),
         ("nodes 3\nat 5s cut n2 <-> n3 for 15s", "n1", true),
         ("nodes 5\nat 5s cut n2 <-> n3", "n1", true),
+        (
+            "nodes 3\nat 5s cut n2 <-> n3\nat 29s crash n2\nat 30s restart n2",
+            "n1",
+            false,
+        ),
+        (
+            "nodes 3\nat 2s cut n2 <-> n3 for 18s\nat 19s crash n2\nat 20s restart n2",
+            "n1",
+            true,
+        ),
         (two_relays, "n1", false),
     ] {
         let text = format!("{setup}\nat 35s leave {leaver}\nexpect gap <= 4s\nend at 50s");

@@ -258,6 +258,9 @@ pub struct Health {
     boots: IdMap<NodeId, u64>,
     /// The lists of other members that are not empty.
     lists: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// Links that were cut when one end stopped, and until when they count as cut: after a restart
+    /// the lists take seconds to show them again.
+    former_cuts: BTreeMap<Unreachable, Time>,
     /// When members that died count as removed.
     lost: Timers<NodeId>,
     monitor: LinkMonitor,
@@ -316,6 +319,7 @@ impl Health {
             published: BTreeSet::new(),
             boots: IdMap::default(),
             lists: BTreeMap::new(),
+            former_cuts: BTreeMap::new(),
             lost: Timers::default(),
             monitor: LinkMonitor::default(),
             monitor_timer: Timer::default(),
@@ -393,13 +397,20 @@ impl Health {
     /// Whether one of `nodes` reaches `needed` of them, but none does without this node.
     pub(crate) fn is_only_bridge(
         &self,
+        now: Time,
         nodes: &[NodeId],
         needed: usize,
         members: &Membership,
     ) -> bool {
-        let fails = |observer, subject| match observer == self.me {
+        let is_listed = |observer, subject| match observer == self.me {
             true => self.unreachable.contains(&subject),
             false => (self.lists.get(&observer)).is_some_and(|list| list.contains(&subject)),
+        };
+        // Until the status has settled, a crash that only some have noticed looks the same.
+        let is_settled = self.announced != PartitionStatus::Whole;
+        let fails = |observer, subject| {
+            let former = self.former_cuts.get(&Unreachable { observer, subject });
+            is_settled && is_listed(observer, subject) || former.is_some_and(|end| now < *end)
         };
         let is_direct = |a, b| !fails(a, b) && !fails(b, a);
         let has_majority = |bridge: Option<NodeId>| {
@@ -413,9 +424,9 @@ impl Health {
             };
             live().any(|a| live().filter(|b| reaches(*a, **b)).count() >= needed)
         };
-        // Until the status has settled, a crash that only some have noticed looks the same.
-        let is_settled = self.announced != PartitionStatus::Whole;
-        is_settled && has_majority(Some(self.me)) && !has_majority(None)
+        (is_settled || self.former_cuts.values().any(|end| now < *end))
+            && has_majority(Some(self.me))
+            && !has_majority(None)
     }
 
     /// The live members that this node cannot reach.
@@ -454,6 +465,7 @@ impl Health {
         }
         self.is_changed = true;
         self.links.add(node);
+        self.keep_cuts_of(cx, node);
         // A boot that was wrongly declared dead does not publish its list again, so that is kept.
         if self.boots.insert(node, boot) != Some(boot) {
             self.lists.remove(&node);
@@ -488,6 +500,7 @@ impl Health {
     /// A member died, or it `left`: by itself, or because a new boot replaces it.
     fn on_gone(&mut self, cx: &mut Context, node: NodeId, left: bool) {
         self.is_changed = true;
+        self.keep_cuts_of(cx, node);
         self.stop_missing(node);
         self.close_relayed(cx, node, false);
         let asked = &mut self.relays_asked;
@@ -513,6 +526,27 @@ impl Health {
             self.lost.set(node, cx.now + LOST_FOR);
             self.monitor.on_down(node);
             self.on_unreachable(cx, node);
+        }
+    }
+
+    /// A node comes or goes. Its cut links count as cut until both ends have had twice the time
+    /// that they need to report them again.
+    fn keep_cuts_of(&mut self, cx: &Context, node: NodeId) {
+        self.former_cuts.retain(|_, end| cx.now < *end);
+        let mut cuts = Vec::from_iter(self.former_cuts.keys().copied());
+        if let PartitionStatus::OneWay { pairs } | PartitionStatus::Bridged { pairs, .. } =
+            &self.announced
+        {
+            cuts.extend(pairs);
+        }
+        cuts.retain(|it| it.observer == node || it.subject == node);
+        let is_live = |node| cx.cluster.live_member(node).is_some();
+        for cut in cuts {
+            let lasts = match is_live(cut.observer) && is_live(cut.subject) {
+                true => (self.config.unreachable_after + self.config.settle) * 2,
+                false => LOST_FOR,
+            };
+            self.former_cuts.insert(cut, cx.now + lasts);
         }
     }
 

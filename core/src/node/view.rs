@@ -177,7 +177,7 @@ impl<'a> View<'a> {
         let (node, needed) = (self.node, quorum::majority(voters));
         let others: Vec<NodeId> = node.raft.voters().except(node.me.node).collect();
         node.health
-            .is_only_bridge(&others, needed, &node.membership)
+            .is_only_bridge(node.now, &others, needed, &node.membership)
     }
 
     /// A zone whose loss would end the quorum, although learners of other zones could prevent that.
