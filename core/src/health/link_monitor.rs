@@ -741,7 +741,8 @@ mod tests {
         scenario.check(&[millis(2_001)]);
         assert_eq!(scenario.link().loss, before.loss);
         assert!(scenario.link().quality >= 990, "{:?}", scenario.link());
-        (0..10).for_each(|_| drop(scenario.check(&[millis(300)])));
+        // Too few for a longer path.
+        (0..7).for_each(|_| drop(scenario.check(&[millis(300)])));
         assert!(scenario.link().loss.permille > 0, "later ones count again");
     }
 

@@ -91,6 +91,12 @@ impl Window {
             // It says how long a retransmission takes, not how long the path is.
             return;
         }
+        if is_late {
+            // The path has become longer, so this run was not lost after all.
+            for (_, is_lost) in self.ring.iter_mut().rev().take(LATE_RUN as usize) {
+                self.lost -= u32::from(core::mem::take(is_lost));
+            }
+        }
         if self.smoothed == 0 || is_late {
             (self.smoothed, self.deviation) = (took, took / 2);
         } else {
@@ -278,7 +284,9 @@ mod tests {
     fn path_that_becomes_longer_loses_nothing_after_a_few_round_trips() {
         let mut window = Window::default();
         (0..WINDOW).for_each(|_| window.add(millis(40)));
-        (0..WINDOW + LATE_RUN as usize).for_each(|_| window.add(millis(300)));
+        (0..LATE_RUN).for_each(|_| window.add(millis(300)));
+        assert_eq!(window.loss().permille, 0);
+        (0..WINDOW).for_each(|_| window.add(millis(300)));
         assert_eq!(window.loss().permille, 0);
         assert!(window.smoothed().0 > 290_000, "{:?}", window.smoothed());
     }
