@@ -361,8 +361,9 @@ impl<H> Routes<H> {
                     indices.retain(|index| targets[*index].zone != self.viewpoint.zone);
                     tiers.extend((!indices.is_empty()).then(|| by_capacity(&indices)));
                 }
-                Strategy::Adaptive(_) => tiers.push(self.by_speed(&indices)),
-                Strategy::LocalityAware
+                Strategy::Adaptive(it) if it.latency > 0 => tiers.push(self.by_speed(&indices)),
+                Strategy::Adaptive(_)
+                | Strategy::LocalityAware
                 | Strategy::WeightedRoundRobin
                 | Strategy::LeastConnections => {
                     tiers.push(by_capacity(&indices));
@@ -706,7 +707,18 @@ impl<H> Routes<H> {
             Some(replica) if !is_failing(&replica) => Some(replica),
             Some(_) | None => self.choose(all, others, &context)?,
         };
-        let drawn = drawn.ok_or_else(|| self.why_none(reads))?;
+        let mut drawn = drawn.ok_or_else(|| self.why_none(reads))?;
+        let verdict = |index: &usize| self.verdict(*index, &context);
+        if verdict(&drawn[0]) == Verdict::Ejected {
+            let indices = || all.iter().flat_map(|it| it.rotation(context.turn));
+            let able = || indices().filter(|it| self.has_all(*it, others));
+            if let Some(better) = able().find(|it| verdict(it) < Verdict::Ejected) {
+                drawn = [better; 2];
+            } else if able().any(|it| verdict(&it) == Verdict::Busy) {
+                // A failing node is no relief: the caller would only wait for its timeout.
+                return Err(OVERLOADED);
+            }
+        }
         Ok(self.picked(drawn, None, context))
     }
 

@@ -812,6 +812,19 @@ fn busy_nodes_do_only_what_is_urgent() {
 }
 
 #[test]
+fn ejected_node_does_not_step_in_for_a_busy_one() {
+    let table = Table::of(2);
+    (0..5).for_each(|_| table.begin_at(2).failed(table.now));
+    let (pending, busy) = (0, Permille::new(980));
+    table.done(1, Duration::ZERO, Some(Report { pending, busy }));
+    let retry_after = Duration::from_secs(1);
+    assert_eq!(
+        table.picked(&ANY(), 0),
+        Err(NoTarget::Overloaded { retry_after })
+    );
+}
+
+#[test]
 fn busy_report_is_not_renewed_by_requests_without_one() {
     let mut table = Table::of(1);
     let (pending, busy) = (0, Permille::new(980));
@@ -984,8 +997,9 @@ fn adaptive_weights_decide_what_counts() {
     for (node, millis) in [(1, 10), (2, 40)] {
         table.done(node, Duration::from_millis(millis), None);
     }
-    let _held = [table.begin_at(1), table.begin_at(1)];
     table.use_strategy(only(30, 0));
+    assert_eq!(table.shares(&ANY(), 10, 2), [5, 5]);
+    let _held = [table.begin_at(1), table.begin_at(1)];
     assert_eq!(table.shares(&ANY(), 10, 2), [0, 10]);
     table.use_strategy(only(0, 30));
     assert_eq!(table.shares(&ANY(), 10, 2), [10, 0]);
