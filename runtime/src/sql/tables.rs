@@ -18,7 +18,8 @@ use std::ops::ControlFlow;
 use sqlparser::ast::{
     AssignmentTarget, BinaryOperator, CopySource, CopyTarget, Delete, Expr, FromTable, Ident,
     ObjectName, ObjectNamePart, ObjectType, Query, Select, SetExpr, Statement, TableFactor,
-    TableObject, TableWithJoins, Update, Visit, Visitor,
+    TableObject, TableWithJoins, TransactionAccessMode, TransactionIsolationLevel, TransactionMode,
+    Update, Visit, Visitor,
 };
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -34,6 +35,8 @@ pub(super) const VOLATILE: &[&str] = &[
     "dblink_exec",
     "found_rows",
     "get_lock",
+    "is_free_lock",
+    "is_used_lock",
     "last_insert_id",
     "last_insert_rowid",
     "lastval",
@@ -56,8 +59,17 @@ pub(super) const VOLATILE: &[&str] = &[
     "pg_advisory_xact_lock",
     "pg_advisory_xact_lock_shared",
     "pg_cancel_backend",
+    "pg_create_logical_replication_slot",
+    "pg_create_physical_replication_slot",
+    "pg_create_restore_point",
+    "pg_current_wal_flush_lsn",
+    "pg_current_wal_insert_lsn",
+    "pg_current_wal_lsn",
     "pg_current_xact_id",
+    "pg_drop_replication_slot",
+    "pg_logical_emit_message",
     "pg_notify",
+    "pg_switch_wal",
     "pg_terminate_backend",
     "pg_try_advisory_lock",
     "pg_try_advisory_lock_shared",
@@ -141,8 +153,20 @@ fn parse(shape: &str, dialect: SqlDialect, volatile: &BTreeSet<String>) -> Analy
         return Err(unknown);
     }
     let Tables { read, write } = finder.tables;
+    if write.is_empty() && statements.iter().any(needs_primary) {
+        return Err(Unknown::Other("a standby refuses such a transaction"));
+    }
     let read = read.difference(&write).cloned().collect();
     Ok(Tables { read, write })
+}
+
+fn needs_primary(statement: &Statement) -> bool {
+    let refused = [
+        TransactionMode::AccessMode(TransactionAccessMode::ReadWrite),
+        TransactionMode::IsolationLevel(TransactionIsolationLevel::Serializable),
+    ];
+    matches!(statement, Statement::StartTransaction { modes, .. }
+        if modes.iter().any(|it| refused.contains(it)))
 }
 
 struct Finder<'a> {
@@ -441,6 +465,9 @@ impl Visitor for Finder<'_> {
     }
 
     fn pre_visit_select(&mut self, select: &Select) -> Flow {
+        if (select.select_modifiers.as_ref()).is_some_and(|it| it.sql_calc_found_rows) {
+            return ControlFlow::Break(Unknown::Other("its count of rows belongs to its session"));
+        }
         let Some(into) = &select.into else {
             return ControlFlow::Continue(());
         };

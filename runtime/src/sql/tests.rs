@@ -616,6 +616,13 @@ fn statements_that_only_look_like_reads_are_unknown() {
         (PostgreSql, "select lo_creat(-1)"),
         (PostgreSql, "select txid_current()"),
         (PostgreSql, "begin; select * from a; commit and chain"),
+        (PostgreSql, "begin read write; select * from a; commit"),
+        (
+            PostgreSql,
+            "begin isolation level serializable; select * from a; commit",
+        ),
+        (PostgreSql, "select pg_current_wal_lsn()"),
+        (MySql, "select sql_calc_found_rows * from a limit 1"),
         (MySql, "select found_rows()"),
         (MySql, "select @x := v from a"),
         (Sqlite, "select changes()"),
