@@ -256,14 +256,17 @@ impl<S: Runtime> NodeContext<S> {
     /// A peer is refused, or has refused this node: reports it, unless there is a burst of them.
     pub(crate) fn refuse(&self, address: SocketAddr, reason: PeerRefusal) {
         let now = self.runtime.now();
-        let Some(repeats) = self.refusals.add(now, address.ip(), &reason) else {
+        let repeats = self.refusals.add(now, address.ip(), &reason);
+        if let Some(repeats) = repeats {
+            tracing::warn!(node = %self.name.node, %address, %reason, repeats, "peer refused");
+        } else if self.name.node != NO_NODE {
+            // Only a client needs every event: it puts the reason into the error of each call.
             return;
-        };
-        tracing::warn!(node = %self.name.node, %address, %reason, repeats, "peer refused");
+        }
         let event = ClusterEvent::PeerRefused {
             address,
             reason,
-            repeats,
+            repeats: repeats.unwrap_or(0),
         };
         self.event_bus.publish(now, event);
     }

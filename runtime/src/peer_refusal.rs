@@ -188,7 +188,7 @@ impl PeerRefusal {
         if is_foreign {
             Some(PeerRefusal::UnknownAuthority)
         } else {
-            is_out_of_time.then(|| PeerRefusal::NotValidNow(format!("{problem:?}")))
+            is_out_of_time.then(|| PeerRefusal::NotValidNow(problem.to_string()))
         }
     }
 

@@ -206,6 +206,16 @@ async fn revoked_client_is_cut_off_without_a_restart<S: Runtime>() {
     assert!(reason.to_string().contains("client-billing"), "{reason}");
     let again = Client::<S>::connect(&certificates.identity(), node.local_addr()).await;
     assert!(matches!(again, Err(Error::NotConnected { .. })));
+    let mut attempts = 0;
+    let all_say_why = async {
+        while attempts < 3 {
+            if let Err(Error::NotConnected { tried }) = client.status().await {
+                assert!(tried.iter().all(|(_, why)| why.is_some()), "{tried:?}");
+                attempts += 1;
+            }
+        }
+    };
+    with_timeout(&S::default(), "three refusals", all_say_why).await;
     node.shutdown().await;
 }
 
