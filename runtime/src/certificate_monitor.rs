@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_lite::FutureExt as _;
+
 use crate::config;
 use crate::error::ReloadError;
 use crate::event::ClusterEvent;
@@ -98,6 +100,7 @@ fn replace<S: Runtime>(
         return Ok(false);
     }
     *settings = settings.renewed(identity)?;
+    *context.identity_error() = None;
     Ok(true)
 }
 
@@ -105,7 +108,7 @@ fn replace<S: Runtime>(
 /// files are valid.
 pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
     let node = context.name.node;
-    let (mut refused, mut is_unreadable) = (None, false);
+    let (mut is_unreadable, mut was_ever_read) = (false, false);
     while context.tasks.pause(FILES_INTERVAL).await {
         let known = context.access.settings();
         let Some(source) = known.source.clone() else {
@@ -122,6 +125,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
             continue;
         };
         let was_unreadable = std::mem::replace(&mut is_unreadable, reloaded.is_err());
+        was_ever_read |= reloaded.is_ok();
         let (loaded, checked) = match reloaded {
             Ok(Some(changed)) => changed,
             Err(error) if !was_unreadable => {
@@ -130,11 +134,13 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
                     %error,
                     "cannot read the files of the identity"
                 );
+                // A program that drops its privileges after the start can never read them.
+                *context.identity_error() = was_ever_read.then(|| error.to_string());
                 continue;
             }
             Err(_) => continue,
             Ok(None) => {
-                refused = None;
+                *context.identity_error() = None;
                 continue;
             }
         };
@@ -157,22 +163,35 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
                         "error in the configuration outside [identity]"
                     );
                 }
-                refused = None;
             }
             // The host has reloaded it meanwhile.
             Ok(false) => {}
             // The same contents may be accepted later, for example once the key's mode is fixed.
-            Err(error) if refused.as_ref() != Some(&error) => {
+            Err(error) if context.identity_error().as_ref() != Some(&error) => {
                 tracing::warn!(
                     %node,
                     %error,
                     "changed identity rejected"
                 );
-                refused = Some(error);
+                *context.identity_error() = Some(error);
             }
             Err(_) => {}
         }
     }
+}
+
+/// Whether the files of the identity are broken, or have changed since they were last loaded.
+pub(crate) async fn are_files_in_doubt<S: Runtime>(context: &NodeContext<S>) -> bool {
+    let Some(source) = context.access.settings().source.clone() else {
+        return false;
+    };
+    let is_broken = context.identity_error().is_some();
+    let has_changed = move || source.has_changed().unwrap_or(false);
+    is_broken
+        || matches!(
+            context.runtime.blocking(has_changed).boxed().await,
+            Ok(true)
+        )
 }
 
 fn announce_own<S: Runtime>(context: &NodeContext<S>) {

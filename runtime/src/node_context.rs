@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -97,6 +97,8 @@ pub(crate) struct NodeContext<S: Runtime> {
     /// The relays to which this node has recently shown its source address, and when.
     pub(crate) authenticated_at: Mutex<Vec<(NodeId, Time)>>,
     pub(crate) refusals: Refusals,
+    /// Why the files of the identity are rejected, while they are.
+    identity_error: Mutex<Option<String>>,
 }
 
 /// The parts of a [`NodeContext`] that its creator provides.
@@ -165,6 +167,7 @@ impl<S: Runtime> NodeContext<S> {
             limiter,
             relayed: Mutex::default(),
             authenticated_at: Mutex::default(),
+            identity_error: Mutex::default(),
             refusals: Refusals::default(),
         };
         (Arc::new(context), finished)
@@ -209,6 +212,10 @@ impl<S: Runtime> NodeContext<S> {
         let mut problems = Vec::from_iter(self.refusals.superseded(now));
         problems.extend(self.machines.problems(now, BATCH_SLOW));
         problems.extend(self.services.transactions().problem(now));
+        problems.extend(self.identity_error().as_ref().map(|error| {
+            let node = self.name.node;
+            format!("{node} keeps its old identity; repair the files before it restarts: {error}")
+        }));
         problems
     }
 
@@ -220,6 +227,11 @@ impl<S: Runtime> NodeContext<S> {
         let mut failures = self.machines.problems(now, BATCH_HUNG);
         failures.extend(self.refusals.superseded(now).filter(|_| is_alone()));
         failures
+    }
+
+    pub(crate) fn identity_error(&self) -> MutexGuard<'_, Option<String>> {
+        let error = self.identity_error.lock();
+        error.unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The peer of that id, and whether it is new.

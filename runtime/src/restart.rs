@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_lite::FutureExt;
 use quorate_core::id::LogIndex;
 
+use crate::certificate_monitor::are_files_in_doubt;
 use crate::drain;
 use crate::mailbox::DriverEvent;
 use crate::node_context::NodeContext;
@@ -77,8 +78,11 @@ pub(crate) async fn run<S: Runtime>(
             let _late = answered().await;
             drain::finish_prepared(&context, wait_end.since(context.runtime.now())).await;
             // The stop of a bridge would end the quorum, and the plan times out unless the other
-            // links heal. During a pause the leader does not check the quorum.
-            while is(|view| view.is_only_bridge || view.pause.is_some()) {
+            // links heal. During a pause the leader does not check the quorum. With a broken
+            // identity the node would not start again.
+            while is(|view| view.is_only_bridge || view.pause.is_some())
+                || are_files_in_doubt(&context).await
+            {
                 context.runtime.sleep(REFUSE).await;
             }
             serving.refuse(plan);

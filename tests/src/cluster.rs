@@ -16,7 +16,7 @@ use crate::pki::Authority;
 /// The cluster of most tests.
 pub const CLUSTER: &str = "test";
 /// The longest time between two polls of a node's status.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of every step of a test.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 

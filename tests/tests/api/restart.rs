@@ -1,6 +1,7 @@
 //! Nodes are drained and restarted one after the other, on both runtimes.
 
 use std::env;
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -16,7 +17,8 @@ use quorate_runtime::{
 };
 use quorate_tests::broken_link::BrokenLink;
 use quorate_tests::cluster::{
-    TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
+    CLUSTER, POLL_INTERVAL, TIMEOUT, TestCluster, event, leader, members, wait_for_status,
+    with_timeout,
 };
 use quorate_tokio::runtime::TokioRuntime;
 
@@ -651,4 +653,58 @@ async fn only_bridge_does_not_restart(voters: u64) {
     let plan = two.rolling_restart(restart).await.expect("a quorum");
     let end = end::<TokioRuntime>(&mut events, plan).await;
     assert_eq!((end, turn.len()), (RestartEnd::NotBack { node }, 0));
+}
+
+#[tokio::test]
+async fn node_with_a_broken_certificate_file_reports_it_and_restarts_only_after_the_repair() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (test_cluster, node) = (TestCluster::new(directory.path()), NodeId(2));
+    let voter = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let home = test_cluster.home(2);
+    let certificates = test_cluster.authority.certificates(2, CLUSTER);
+    certificates.write(&home).expect("there is room");
+    let (turns, turn) = async_channel::unbounded();
+    let hook = move || turns.try_send(()).expect("it is unbounded");
+    let builder = ClusterNetworkManager::<TokioRuntime>::builder(([127, 0, 0, 1], 0).into())
+        .home(&home)
+        .voters([NodeId(1)])
+        .restart_by(RestartMethod::Hook(Arc::new(hook)));
+    let learner = builder.build().await.expect("a node");
+    learner.start().await.expect("it starts");
+    let seeds = Vec::from_iter(voter.local_addr());
+    learner.join_cluster(seeds).await.expect("it joins");
+    members(&voter, 2).await;
+
+    let file = home.join(quorate_tokio::CERTIFICATE_FILE);
+    let intact = fs::read(&file).expect("it was written");
+    fs::write(&file, &intact[..100]).expect("there is room");
+    let (runtime, mut events) = (TokioRuntime::default(), voter.subscribe_to_events());
+    let restart = |timeout| {
+        let (nodes, verify) = (Some(vec![node]), Duration::ZERO);
+        voter.rolling_restart(Restart {
+            nodes,
+            verify,
+            timeout,
+        })
+    };
+    let plan = restart(Duration::from_secs(2)).await.expect("a quorum");
+    let end = end::<TokioRuntime>(&mut events, plan).await;
+    assert_eq!((end, turn.len()), (RestartEnd::NotBack { node }, 0));
+    let reported = async {
+        while !learner
+            .health_check()
+            .await
+            .to_string()
+            .contains("old identity")
+        {
+            let _anything = runtime.within(POLL_INTERVAL, events.next()).await;
+        }
+    };
+    with_timeout(&runtime, "the problem", reported).await;
+
+    fs::write(&file, intact).expect("there is room");
+    restart(TIMEOUT).await.expect("a quorum");
+    with_timeout(&runtime, "its turn", turn.recv())
+        .await
+        .expect("the hook lives");
 }
