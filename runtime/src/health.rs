@@ -99,6 +99,7 @@ impl HealthCheckResult {
         let mut problems = Vec::from_iter(view.rejection());
         problems.extend(problem_of_boot(status.me, members));
         problems.extend(problems_of_voters(status, quorum, members));
+        problems.extend(problem_of_roles(view));
         problems.extend(view.crowded_zone.as_ref().map(|zone| {
             format!(
                 "the loss of the zone {zone} would end the quorum. Its votes move to other zones \
@@ -226,6 +227,16 @@ fn problems_of_voters(status: &Status, quorum: &Quorum, members: &[Member]) -> V
     problems
 }
 
+fn problem_of_roles(view: &PublishedView) -> Option<String> {
+    let mut voters = (view.status.voters.iter()).filter_map(|node| view.live_member(node));
+    let takes_none = |it: &Member| it.is_witness || view.placement.is_draining(it.peer());
+    (view.quorum.has_quorum && !view.roles.is_empty() && voters.all(takes_none)).then(|| {
+        "every live voter drains or is a witness, so none can take a role: end a drain, or add a \
+         voter with data"
+            .to_owned()
+    })
+}
+
 fn problems_of_members(members: &[Member]) -> impl Iterator<Item = String> {
     let in_state = |state: State| {
         let members = members.iter().filter(move |member| member.state == state);
@@ -304,6 +315,8 @@ fn list(items: impl Iterator<Item = impl fmt::Display>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::published_view::tests::view;
 
@@ -353,6 +366,20 @@ mod tests {
         let (view, problems) = (view(&[1, 2], &[State::Alive; 2], &[]), ["halted".into()]);
         let health = HealthCheckResult::of(&view, None, &problems);
         assert_eq!(health.to_string(), "degraded, n2 leads\n  halted");
+    }
+
+    #[test]
+    fn roles_that_no_voter_can_take_degrade_the_health() {
+        let mut view = view(&[1, 2], &[State::Alive; 3], &[]);
+        let text = |view: &PublishedView| HealthCheckResult::of(view, None, &[]).to_string();
+        let role = RoleName::new("primary").expect("a name");
+        Arc::make_mut(&mut view.roles).insert(role, Default::default());
+        Arc::make_mut(&mut view.members)[0].is_witness = true;
+        assert_eq!(text(&view), "healthy, n2 leads");
+        Arc::make_mut(&mut view.placement)
+            .draining
+            .insert(NodeId(2), 1);
+        assert!(text(&view).contains("none can take a role"));
     }
 
     #[test]
