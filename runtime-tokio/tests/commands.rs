@@ -494,10 +494,18 @@ async fn node_that_has_just_restarted_cancels_a_rolling_restart() {
     node.join_cluster(seeds).await.expect("it joins");
     wait_for_status(&node, |it| (it.applied >= plan).then_some(())).await;
     cluster.nodes.insert(0, node);
+    let status = cluster.ask("status", "").await.expect("it answers");
+    assert!(status.contains("restart  0 done so far"), "{status}");
     cluster
         .ask("restart", "--cancel")
         .await
         .expect("the plan runs");
+    let again = cluster.ask("restart", "--cancel").await;
+    assert!(
+        again
+            .expect_err("it has ended")
+            .contains("nothing restarts")
+    );
 }
 
 #[tokio::test]

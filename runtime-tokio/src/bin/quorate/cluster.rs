@@ -224,7 +224,7 @@ pub(crate) async fn cluster(client: &Client) -> Result<Value> {
     Ok(serde_json::from_slice(&page)?)
 }
 
-fn members_of(cluster: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn members_of(cluster: &Value) -> impl Iterator<Item = &Value> {
     cluster["members"].as_array().into_iter().flatten()
 }
 
@@ -260,6 +260,14 @@ pub(crate) async fn status(target: &Target) -> Result<Report> {
             target.node.text
         );
         writeln!(text, "paused   no role, vote or session moves; {end}")?;
+    }
+    if value["restart"].is_object() && value["restart"]["end"].is_null() {
+        let end = format!("`quorate restart {} --cancel` ends it", target.node.text);
+        writeln!(
+            text,
+            "restart  {} done so far; {end}",
+            value["restart"]["done"]
+        )?;
     }
     for member in members_of(&value).filter(|it| it["drains"] == true) {
         writeln!(text, "drains   n{}", member["node"])?;

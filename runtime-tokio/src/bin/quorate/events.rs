@@ -12,7 +12,7 @@ use quorate_tokio::{Member, NodeId, State};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::cluster::{Target, catch_up, cluster, decide, duration, node};
+use crate::cluster::{Target, catch_up, cluster, decide, duration, members_of, node};
 use crate::output::{Format, Report, Result};
 
 /// How often a node is polled for events.
@@ -108,7 +108,8 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
     let first = options.target.connect().await?;
     catch_up(&first).await?;
     if options.cancel {
-        let plan = cluster(&first).await?["restart"]["id"].as_u64();
+        let restart = &cluster(&first).await?["restart"];
+        let plan = restart["id"].as_u64().filter(|_| restart["end"].is_null());
         let (plan, end) = (
             LogIndex(plan.ok_or("nothing restarts")?),
             RestartEnd::Cancelled,
@@ -150,6 +151,10 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
         let has_quorum = !page.is_null() && client.status().await.is_ok_and(|it| it.has_quorum);
         if has_quorum {
             answered_at = Instant::now();
+            // A node may come back at another address.
+            let announced = members_of(&page).filter_map(|it| it["address"].as_str()?.parse().ok());
+            let new = Vec::from_iter(announced.filter(|it| !addresses.contains(it)));
+            addresses.extend(new);
         } else if answered_at.elapsed() > options.timeout.max(SILENCE_MIN) {
             return Err("no node with a quorum answers; the restart may still go on".into());
         } else {
@@ -171,7 +176,7 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
         }
         if !progress.is_null() && progress != shown {
             match format {
-                Format::Text => writeln!(std::io::stdout(), "{}", bar(&progress))?,
+                Format::Text => writeln!(std::io::stdout(), "{}", bar(&progress, members.len()))?,
                 Format::Json => writeln!(std::io::stdout(), "{progress}")?,
             }
             shown = progress;
@@ -185,15 +190,10 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
 }
 
 /// `[###--] 3 of 5, n2 restarts`
-fn bar(progress: &Value) -> String {
-    let count = |key: &str| {
-        progress[key]
-            .as_u64()
-            .and_then(|it| usize::try_from(it).ok())
-    };
-    let (done, left) = (count("done").unwrap_or(0), count("left").unwrap_or(0));
+fn bar(progress: &Value, all: usize) -> String {
+    let done = progress["done"].as_u64().unwrap_or(0);
+    let done = usize::try_from(done).unwrap_or(all).min(all);
     let current = progress["current"].as_u64();
-    let all = done + left + usize::from(current.is_some());
     let what = match (progress["end"].as_str(), current) {
         (Some(end), _) => end.to_owned(),
         (None, Some(node)) => format!("n{node} restarts"),
