@@ -308,7 +308,7 @@ pub enum Error {
     /// The session no longer exists.
     #[error(
         "session {session} is lost: it has ended, nobody has used it for an hour, or the two nodes \
-         that held it died at once. Open another one"
+         that held it died or were cut off together. Open another one"
     )]
     SessionLost {
         /// The id of the lost session.

@@ -268,7 +268,8 @@ fn problem_of_link(link: &LinkHealth) -> Option<String> {
     (link.quality > 0).then(|| {
         format!(
             "the link with {node} is slower than it was, mostly for {cause} ({:.1} % lost, {:.1?} \
-             on average): look at the network between here and there, and at the load of {node}",
+             on average): look at the network between here and there, at how much your programs \
+             send over it, and at the load of {node}",
             f64::from(link.loss.permille) / 10.0,
             link.latency.average
         )

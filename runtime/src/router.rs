@@ -208,7 +208,8 @@ metrics! {
         /// Times that an affinity key moved, because its node was gone, draining or unhealthy.
         rebalances: Counter in Balance,
         /// The recent load of the busiest node, in permille of its fair share by capacity: 1000 is
-        /// fair. 0 while there are too few requests to tell.
+        /// fair. 0 while there are too few requests to tell. All live nodes have a share, even
+        /// those that drain or lack the table, so compare it with its usual value.
         imbalance: Gauge in Balance,
     }
 }

@@ -122,7 +122,7 @@ pub enum NoTarget {
     /// Every node that could do it is being drained.
     #[error("every node that could do it is being drained")]
     Draining,
-    /// Every node that could do it is too busy for its priority.
+    /// Every node that could do it is too busy for its priority, except those that keep failing.
     #[error(
         "every node that could do it is too busy for its priority; ask again in {retry_after:?}"
     )]

@@ -420,7 +420,8 @@ pub enum Refused {
     /// A key, a value or a change of the voters outside its bounds.
     #[error(
         "keys have 1 to {KEY_MAX} bytes, values at most {VALUE_MAX}, commands of a state machine \
-         at most {MACHINE_COMMAND_MAX}; a change of the voters adds and removes at most \
+         at most {MACHINE_COMMAND_MAX}, and all must fit the leader's \
+         `transport.message_bytes_max`; a change of the voters adds and removes at most \
          {VOTERS_MAX} nodes, none of them both"
     )]
     OutOfBounds,

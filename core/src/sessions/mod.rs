@@ -25,7 +25,8 @@
 //!   lives.
 //! * I2: a backup takes copies under the epoch in force only. An owner that was replaced and does
 //!   not know it can therefore save nothing, nor say that a session is lost. Saves with `may_lag`
-//!   are exempt from I1 and I2, up to `LAG_MAX` changes in a bucket.
+//!   are exempt from I1 and I2, up to `LAG_MAX` changes in a bucket. So is a bucket whose owner and
+//!   backup were cut off and replaced together: they go on, and all that they hold is lost.
 //! * I3: a session has one holder, the last to open or resume it; others can save nothing.
 //! * I4: a request takes effect once: a save with a number that is done changes nothing. If it
 //!   differs from the first save, its holder has a stale state, and must not reply to the client.

@@ -110,7 +110,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// or while too few of the other voters live. Stop a voter only when another node lists it as
     /// left ([`get_cluster_members`](Self::get_cluster_members)): until then the quorum may need
     /// it. For sessions and exclusive roles a removal is like a crash, so [`drain`](Self::drain) a
-    /// live node first.
+    /// live node first. Transactions that it has prepared stay in doubt there until `add_node`.
     ///
     /// The removed node keeps running on its own, and learns the reason from
     /// [`ClusterEvent::JoinRejected`](crate::ClusterEvent::JoinRejected). If the future is dropped,

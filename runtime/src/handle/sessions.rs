@@ -144,8 +144,8 @@ impl<S: Runtime> Sessions<S> {
     ///
     /// # Errors
     /// [`Error::SessionLost`] when there is no such session: it has ended, nobody has used it for
-    /// an hour, or both nodes that held it have died at once. [`Error::SessionMoved`] when another
-    /// node has resumed it meanwhile.
+    /// an hour, or both nodes that held it died or were cut off together. [`Error::SessionMoved`]
+    /// when another node has resumed it meanwhile.
     pub async fn resume(&self, id: SessionId) -> Result<Session<S>, Error> {
         self.hold(id, Request::Resume).await
     }

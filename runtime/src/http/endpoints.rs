@@ -484,7 +484,7 @@ fn has_quorum(view: &PublishedView) -> Check {
         return Ok(leader(view));
     }
     let health = HealthCheckResult::of(view, None, &[]);
-    Err(health.problems.join(" "))
+    Err(health.problems.join("; "))
 }
 
 fn max_lag(query: &str) -> Result<u64, String> {
