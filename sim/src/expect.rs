@@ -80,6 +80,8 @@ words! {
         Suspicions = "suspicions",
         /// Times a node declared another dead.
         Deaths = "deaths",
+        /// Sessions that a client found lost after one of its requests had been answered.
+        SessionsLost = "sessions lost",
     }
 }
 

@@ -61,6 +61,11 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
             "`{it}` does nothing, because that node runs: write `restart all` or `restart after`"
         ));
     }
+    let counts_sessions =
+        |it: &Expectation| matches!(it.claim, Claim::Count(Count::SessionsLost, ..));
+    if plan.workload.sessions.is_none() && plan.expect.iter().any(counts_sessions) {
+        warnings.push("`sessions lost` stays 0 without a line such as `sessions 4`".into());
+    }
     warnings.extend(hostile_voter(plan));
     for (checker, from, bound) in Checkers::of(plan).grown_bounds(plan) {
         if from.plus(bound) >= end {

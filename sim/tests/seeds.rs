@@ -430,6 +430,16 @@ fn rejecting_a_node_may_close_the_connection_that_both_ends_keep() {
     assert_eq!(report.violation, None);
 }
 
+#[test]
+fn sessions_outlive_single_restarts_during_a_pause_but_not_one_of_all_nodes() {
+    notices(
+        "nodes 3\nsessions 8 every 500ms\nat 3s ask leader pause-placement 40s\n\
+         at 5s crash n1 for 1s\nat 9s crash n2 for 1s\nat 13s crash n3 for 1s\n\
+         at 17s ask leader resume-placement\nexpect sessions lost 0 by 25s\n\
+         at 25s crash all for 1s\nexpect sessions lost >= 4\nend at 40s",
+    );
+}
+
 /// The learner n4 drains before anybody suspects n5.
 #[test]
 fn drain_loses_no_session_to_a_node_that_has_just_crashed() {

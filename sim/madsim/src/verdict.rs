@@ -270,7 +270,7 @@ fn check_expectations(plan: &Plan, cluster: &Cluster, acknowledged: u64, found: 
             Count::Leaders => leaders,
             Count::Acknowledged => acknowledged,
             Count::Stale => refused,
-            Count::Terms | Count::Lost | Count::Suspicions | Count::Deaths => {
+            Count::Terms | Count::Lost | Count::Suspicions | Count::Deaths | Count::SessionsLost => {
                 unreachable!("refused before the run")
             }
         };

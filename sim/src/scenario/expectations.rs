@@ -13,7 +13,7 @@ use crate::span::Span;
 /// The words an expectation may begin with.
 const CLAIMS: &str = "\
     leader no same new terms leaders acknowledged stale lost suspicions deaths gap alive \
-    suspected dead left converged running down halted corrupt refused answered gone route";
+    suspected dead left converged running down halted corrupt refused answered gone route sessions";
 /// The words that may follow a claim.
 const TAIL: &str = "within by until for since of everywhere somewhere on";
 
@@ -129,6 +129,10 @@ impl Draft {
             "leaders" => counted(Count::Leaders, clause)?,
             "suspicions" => counted(Count::Suspicions, clause)?,
             "deaths" => counted(Count::Deaths, clause)?,
+            "sessions" => {
+                clause.one_of("what to count", "lost")?;
+                counted(Count::SessionsLost, clause)?
+            }
             "gap" => Claim::Gap(values::compare(clause), values::span(clause)?),
             "converged" => Claim::Converged,
             "route" => {

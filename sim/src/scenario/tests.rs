@@ -187,6 +187,13 @@ fn restart_of_the_leader_gets_a_warning() {
 }
 
 #[test]
+fn count_of_lost_sessions_without_sessions_gets_a_warning() {
+    let warnings = |text| crate::margins::warnings(&Plan::from_text("t", text).unwrap()).len();
+    assert_eq!(warnings("expect sessions lost 0"), 1);
+    assert_eq!(warnings("sessions 1\nexpect sessions lost 0"), 0);
+}
+
+#[test]
 fn windows_are_drawn_from_the_seed() {
     let text = "nodes 3\nseeds 1..20\nbetween 4s and 8s crash leader\nafter 1s..2s restart leader";
     let scenario = Scenario::parse("t", text).unwrap();

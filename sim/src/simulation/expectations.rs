@@ -253,6 +253,7 @@ impl Simulation {
             Count::Stale => self.totals.stale_refused,
             Count::Suspicions => seen(State::Suspect),
             Count::Deaths => seen(State::Dead),
+            Count::SessionsLost => self.services.sessions_lost,
         }
     }
 

@@ -155,6 +155,7 @@ pub(super) struct Services {
     /// The transaction commands that their nodes have not answered.
     proposed: BTreeMap<Ticket, TransactionCommand>,
     clients: Vec<Client>,
+    pub(super) sessions_lost: u64,
     last: u64,
 }
 
@@ -170,6 +171,7 @@ impl Services {
             random: seed.part(SERVICES).stream(Stream::Workload),
             proposed: BTreeMap::new(),
             clients: (0..clients).map(|_| Client::default()).collect(),
+            sessions_lost: 0,
             last: 0,
         }
     }
@@ -929,6 +931,8 @@ impl Simulation {
             }
             sessions::Answer::Lost => {
                 self.marks.hit(Mark::SessionLost);
+                // Before its first reply, the session may never have been opened.
+                self.services.sessions_lost += u64::from(request > 1);
                 state.session = None;
                 state.at = None;
             }
