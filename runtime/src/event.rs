@@ -115,9 +115,10 @@ pub enum ClusterEvent {
     /// another `id` says that the earlier one is over.
     Restart(RestartPlan),
     /// Advice on whether this node should keep serving during a partition, for hosts that would
-    /// continue without a quorum. See `split_brain` in the configuration.
+    /// continue without a quorum. See `split_brain` in the configuration. A node may serve
+    /// from its start, and only a change is reported, so the side that goes on gets no event.
     SplitBrain {
-        /// Whether this node should continue, wait or stop.
+        /// Whether this node should stop, or may go on again. It is never `Wait`.
         verdict: Verdict,
         /// The strategy that produced the verdict.
         strategy: Strategy,

@@ -120,6 +120,13 @@ impl HealthCheckResult {
         problems.extend_from_slice(host_problems);
         problems.extend(problems_of_members(members));
         problems.extend(problem_of_partition(&view.partition));
+        problems.extend(view.is_advised_to_stop.then(|| {
+            format!(
+                "the rule `split_brain` advises {} to stop serving: reconnect the members that it \
+                 does not reach",
+                status.me.node
+            )
+        }));
         let mut worst_links: Vec<LinkHealth> = view.links.to_vec();
         worst_links.retain(|link| link.state != LinkState::Good);
         worst_links.sort_by_key(|link| link.quality);

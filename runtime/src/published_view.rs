@@ -119,6 +119,7 @@ pub(crate) struct PublishedView {
     /// A zone that has too many votes.
     pub(crate) crowded_zone: Option<Zone>,
     pub(crate) partition: PartitionStatus,
+    pub(crate) is_advised_to_stop: bool,
     /// All known members, this node included, in the order of their ids.
     pub(crate) members: Arc<Vec<Member>>,
     /// The change counter of the member list when `members` was copied.
@@ -190,6 +191,7 @@ impl PublishedView {
                 None => node.crowded_zone(),
             },
             partition: health.status().clone(),
+            is_advised_to_stop: node.is_advised_to_stop(),
             members: match same_members {
                 Some(before) => before.members.clone(),
                 None => Arc::new(node.membership().members().collect()),
@@ -353,6 +355,7 @@ pub(crate) mod tests {
             quorum: Quorum::new(has_leader, missing.to_vec()),
             crowded_zone: None,
             partition: PartitionStatus::Whole,
+            is_advised_to_stop: false,
             members: Arc::new((1..).zip(states).map(member).collect()),
             members_changes: 0,
             roles: Arc::default(),

@@ -82,3 +82,27 @@ fn zones_that_fail_one_after_the_other_stop_nobody() {
     };
     assert_eq!([false, true].map(stopped), [6, 0]);
 }
+
+#[test]
+fn majority_goes_on_after_two_crashes_in_a_row() {
+    let text = format!(
+        "nodes 5\n{LIGHT}config split_brain keep-majority\n\
+         at 5s crash n5\nat 14s crash n4\nend at 35s"
+    );
+    assert_eq!(advice(&text), []);
+}
+
+/// n5 reaches only n4, which reaches only n3. No single relay connects n5 with the leader.
+#[test]
+fn node_without_a_quorum_stops_although_gossip_keeps_all_members_alive() {
+    for before in ["", "at 3s isolate n5 for 25s"] {
+        let all = advice(&format!(
+            "nodes 5\n{LIGHT}at 2s transfer leadership to n1\n{before}\n\
+             at 5s cut n5 <-> n1 ; n5 <-> n2 ; n5 <-> n3 ; n4 <-> n1 ; n4 <-> n2\n\
+             heal at 60s\nend at 75s"
+        ));
+        let [(5, Verdict::Stop, ..=27), (5, Verdict::GoOn, 60..)] = all[..] else {
+            panic!("{before}: {all:?}");
+        };
+    }
+}

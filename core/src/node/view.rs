@@ -180,6 +180,12 @@ impl<'a> View<'a> {
             .is_only_bridge(node.now, &others, needed, &node.membership)
     }
 
+    /// Whether the last [advice](crate::placement::split) for a partition was to stop.
+    #[must_use]
+    pub fn is_advised_to_stop(&self) -> bool {
+        self.node.placement.is_advised_to_stop()
+    }
+
     /// A zone whose loss would end the quorum, although learners of other zones could prevent that.
     #[must_use]
     pub fn crowded_zone(&self) -> Option<Zone> {

@@ -322,6 +322,12 @@ impl Placer {
         self.outage.is_catching_up(now)
     }
 
+    /// Whether the last [advice](split) was to stop.
+    #[must_use]
+    pub fn is_advised_to_stop(&self) -> bool {
+        self.advisor.is_stopped()
+    }
+
     /// Counters so far.
     #[must_use]
     pub fn stats(&self) -> Stats {

@@ -11,7 +11,9 @@
 //! side would have two of five, and both would stop.
 //!
 //! A node without a quorum counts its suspects as lost. If it is alone, nobody confirms its
-//! suspicions, and it takes half a minute to declare the others dead.
+//! suspicions, and it takes half a minute to declare the others dead. Under
+//! [`Strategy::LogBacked`] a node that has lost nobody counts the voters that it has no direct
+//! connection with: a neighbour's gossip can keep all alive, although the leader is out of reach.
 //!
 //! A node that restarts knows no members until it meets them. So it counts the voters of its log
 //! that it has not met as lost. A new node does not: it has served nothing that it could stop.
@@ -97,7 +99,10 @@ pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now
     // A side that wins by count may not have noticed all its losses, so it waits for ten probes.
     let wait = STABLE_AFTER.max(view.probe_interval * 10 * u32::from(wins));
     let stable_for = now.since(view.changed);
-    if stable_for < STABLE_AFTER && now.since(view.unstable) >= wait * 7 / 4 {
+    // The quiet after the last change does not count against a winner: the verdicts of one clean
+    // partition take several seconds.
+    let last = if wins { view.changed } else { now };
+    if stable_for < STABLE_AFTER && last.since(view.unstable) >= wait * 7 / 4 {
         return Verdict::Stop;
     }
     match wins {
@@ -147,6 +152,10 @@ impl Advisor {
         self.poll.deadline(Wake::Placement)
     }
 
+    pub(super) fn is_stopped(&self) -> bool {
+        self.is_stopped
+    }
+
     fn lost(&self) -> impl Iterator<Item = &NodeId> {
         self.view.members.difference(&self.reachable)
     }
@@ -160,15 +169,22 @@ impl Advisor {
         let is_unknown = |node: &NodeId| {
             has_restarted && !cluster.membership.knows(*node) && !removed.contains_key(node)
         };
-        let unknown_voters = || cluster.voters.except(cluster.me.node).filter(is_unknown);
+        let me = cluster.me.node;
+        let unknown_voters = || cluster.voters.except(me).filter(is_unknown);
         // Without a lost member there is nothing to advise, and the sets need not be made.
         let has_suspects = cluster.membership.has_suspects();
+        let counts_nodes = self.strategy != Strategy::LogBacked;
+        let lacks_quorum = !cluster.has_quorum && !counts_nodes && !cluster.has_left(me);
+        let is_cut_off = |node: NodeId| {
+            let is_other_voter = || node != me && cluster.voters.contains(node);
+            lacks_quorum && is_other_voter() && !cluster.is_direct(node)
+        };
         let has_lost = cluster.membership.lost() > 0
+            || lacks_quorum && cluster.voters.iter().any(is_cut_off)
             || has_suspects && !cluster.has_quorum
             || unknown_voters().next().is_some();
         // Strategies that count nodes need every member (I1). The quorum depends on voters alone,
         // so no other member can stop everybody by coming and going, or by inventing ones that do.
-        let counts_nodes = self.strategy != Strategy::LogBacked;
         let matters = |node: &NodeId| counts_nodes || cluster.voters.contains(*node);
         if !has_lost && !self.is_stopped {
             if !self.reachable.is_empty() && (counts_nodes || self.lost().any(matters)) {
@@ -177,8 +193,8 @@ impl Advisor {
                 self.reachable.clear();
                 self.long_lost.clear();
             }
-            // The quorum may be lost later than the suspicion came.
-            return match has_suspects {
+            // The quorum may be lost later than the suspicion came, or sooner than a connection.
+            return match has_suspects || lacks_quorum {
                 true => self.poll.set(now + POLL),
                 false => self.poll.stop(),
             };
@@ -196,6 +212,10 @@ impl Advisor {
                     reachable.insert(member.node);
                 }
             }
+        }
+        // Any other loss leads to the same advice, which a closing connection would only delay.
+        if reachable == all {
+            reachable.retain(|it| !is_cut_off(*it));
         }
         let has_changed = all.symmetric_difference(&self.view.members).any(matters)
             || reachable.symmetric_difference(&self.reachable).any(matters);
@@ -321,7 +341,12 @@ mod tests {
         assert_eq!(decide(&view, 10), Verdict::GoOn);
         view.changed = at(12);
         assert_eq!(decide(&view, 17), Verdict::Wait);
+        assert_eq!(decide(&view, 21), Verdict::Wait, "changes for only 12 s");
+        let alone = super::decide(&view, &set(&[1]), Strategy::KeepMajority, at(18));
+        assert_eq!(alone, Verdict::Stop, "a loser does not wait for that");
+        view.changed = at(18);
         assert_eq!(decide(&view, 18), Verdict::Stop, "changes for too long");
+        view.changed = at(12);
         view.probe_interval = Duration::from_secs(5);
         assert_eq!(decide(&view, 61), Verdict::Wait, "verdicts come slowly");
         assert_eq!(decide(&view, 62), Verdict::GoOn);
@@ -329,7 +354,7 @@ mod tests {
         assert_eq!(alone, Verdict::Stop, "further verdicts cannot help it");
         view.changed = at(70);
         assert_eq!(decide(&view, 90), Verdict::Wait, "the changes have ended");
-        view.changed = at(85);
+        view.changed = at(88);
         assert_eq!(decide(&view, 90), Verdict::Stop);
     }
 }

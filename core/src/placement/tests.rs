@@ -1621,6 +1621,9 @@ fn seconds_of_advice(
     has_quorum: impl Fn(u64) -> bool,
 ) -> Vec<u64> {
     let mut fixture = Fixture::new(&[1, 2, 3, 4, 5], 5, Vec::new());
+    for node in 2..=5 {
+        fixture.owners.direct.insert(NodeId(node), ());
+    }
     let mut advisor = Advisor::new(strategy, true);
     let is_advised = |secs: &u64| {
         for node in 2..=6 {
@@ -1689,7 +1692,7 @@ fn changes_without_end_stop_every_node_but_those_backed_by_the_log() {
     let outages = [(5, 5..100), (4, 12..19), (3, 26..33)];
     let advice =
         |strategy, has_quorum| seconds_of_advice(strategy, &outages, false, |_| has_quorum);
-    assert_eq!(advice(Strategy::KeepMajority, true), [23, 43]);
+    assert_eq!(advice(Strategy::KeepMajority, true), [26, 43]);
     assert_eq!(advice(Strategy::LogBacked, false), [23]);
     assert_eq!(advice(Strategy::LogBacked, true), [0; 0]);
 }

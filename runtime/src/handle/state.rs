@@ -86,6 +86,16 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(self.view_after_yield().await?.partition.clone())
     }
 
+    /// Returns whether the last [`SplitBrain`](crate::ClusterEvent::SplitBrain) advised this node
+    /// to stop. Ask after you subscribe to events, and after [`Lagged`](crate::Lagged). Dropping
+    /// the future changes nothing.
+    ///
+    /// # Errors
+    /// [`Error`] when the node is not running.
+    pub async fn is_advised_to_stop(&self) -> Result<bool, Error> {
+        Ok(self.view_after_yield().await?.is_advised_to_stop)
+    }
+
     /// Returns whether the cluster can serve and, if not, what is missing. Serving needs a leader
     /// backed by a majority of the voters, and as many nodes and zones as the `quorum` settings
     /// require. Dropping the future changes nothing.

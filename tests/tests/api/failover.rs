@@ -55,6 +55,7 @@ async fn stopped_leader_is_replaced_and_the_last_node_is_advised_to_stop<S: Runt
     let held = with_timeout(&S::default(), "the role", last.role(ROLE).acquired()).await;
     let held = held.expect("it runs");
     let mut events = last.subscribe_to_events();
+    assert_eq!(last.is_advised_to_stop().await, Ok(false));
     all[0].shutdown().await;
     with_timeout(&S::default(), "the end of the lease", held.lost()).await;
     assert_eq!(held.deadline(), None);
@@ -74,5 +75,8 @@ async fn stopped_leader_is_replaced_and_the_last_node_is_advised_to_stop<S: Runt
         Some((verdict, members.len(), reachable.len(), has_quorum))
     });
     assert_eq!(advice.await, (Verdict::Stop, 3, 1, false));
+    assert_eq!(last.is_advised_to_stop().await, Ok(true));
+    let health = last.health_check().await.to_string();
+    assert!(health.contains("to stop serving"), "{health}");
     last.shutdown().await;
 }
