@@ -330,6 +330,45 @@ struct Number {
     last: RequestId,
 }
 
+/// What a sending task has taken of the queue. The task ends with the runtime of the call that
+/// spawned it, and calls on other runtimes then need both back. What is queued then leaves with
+/// the next call.
+struct Taken<S: Runtime> {
+    requests: Arc<Requests<S>>,
+    number: Option<Number>,
+    sent: Option<Sent>,
+}
+
+impl<S: Runtime> Taken<S> {
+    /// What is to be sent next; if there is nothing, the number is free.
+    fn next(&mut self) -> Option<(&Number, Commands, &Sent)> {
+        let (now, mut state) = (self.requests.now(), self.requests.lock());
+        let Some((commands, sent)) = state.waiting.next(now) else {
+            state.free.extend(self.number.take());
+            return None;
+        };
+        let number = self.number.as_mut()?;
+        number.last = number.last.next();
+        Some((number, commands, self.sent.insert(sent)))
+    }
+
+    fn end_request(&mut self, carried: Option<usize>) {
+        if let Some(sent) = self.sent.take() {
+            let (now, mut state) = (self.requests.now(), self.requests.lock());
+            state.waiting.pace.on_end(now, sent, carried, RETRY_MIN);
+        }
+    }
+}
+
+impl<S: Runtime> Drop for Taken<S> {
+    fn drop(&mut self) {
+        self.end_request(None);
+        if let Some(number) = self.number.take() {
+            self.requests.lock().free.push(number);
+        }
+    }
+}
+
 impl<S: Runtime> Requests<S> {
     fn new(access: Arc<Access<S>>, machine: MachineName, is_write: bool) -> Arc<Requests<S>> {
         let numbers = access.lock().client.runtime().entropy();
@@ -363,7 +402,12 @@ impl<S: Runtime> Requests<S> {
         let client = self.access.lock().client.clone();
         let caller = Caller::new(waiter, client.runtime().now(), timeout);
         if let Some(number) = yield_on_error::<S, _, _>(self.add(data, caller)).await? {
-            client.runtime().spawn(self.clone().send_all(number));
+            let taken = Taken {
+                requests: self.clone(),
+                number: Some(number),
+                sent: None,
+            };
+            client.runtime().spawn(self.clone().send_all(taken));
         }
         let reply = client.runtime().within(timeout, reply).await;
         let late = Ok(Err(Error::Refused(Refusal::Unknown)));
@@ -379,36 +423,21 @@ impl<S: Runtime> Requests<S> {
         Ok(state.free.pop())
     }
 
-    /// What is to be sent next; if there is nothing, the number is free.
-    fn next(&self, number: Number) -> Option<(Number, Commands, Sent)> {
-        let (now, mut state) = (self.now(), self.lock());
-        let Some((commands, sent)) = state.waiting.next(now) else {
-            state.free.push(number);
-            return None;
-        };
-        Some((number, commands, sent))
-    }
-
     /// Sends what waits under this client number, one request after the other.
-    async fn send_all(self: Arc<Self>, mut free: Number) {
-        while let Some((mut number, commands, sent)) = self.next(free) {
+    async fn send_all(self: Arc<Self>, mut taken: Taken<S>) {
+        while let Some((number, commands, sent)) = taken.next() {
             let Commands {
                 conditions,
                 data,
                 mut callers,
             } = commands;
-            number.last = number.last.next();
             let data = Payload::from(data);
-            let replies = self.send(&number, data.clone(), &callers, &sent).await;
+            let replies = self.send(number, data.clone(), &callers, sent).await;
             let carried = replies.as_ref().ok().map(|answers| match self.is_write {
                 true => sent.cost,
                 false => answers.len().max(sent.cost),
             });
-            let now = self.now();
-            self.lock()
-                .waiting
-                .pace
-                .on_end(now, sent, carried, RETRY_MIN);
+            taken.end_request(carried);
             // A node answers as many questions as fit a reply: the next request has the others.
             if !self.is_write
                 && let Ok(replies) = &replies
@@ -426,7 +455,6 @@ impl<S: Runtime> Requests<S> {
                 let waiters = callers.into_iter().map(|it| it.waiter).collect();
                 commands::answer(waiters, replies);
             }
-            free = number;
         }
     }
 

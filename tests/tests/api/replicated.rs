@@ -2410,6 +2410,13 @@ fn remote_state_works_from_successive_runtimes() {
     let _state = lasting.block_on(node.replicated::<Tally<u8>>("c"));
     let remote = runtime().block_on(remote::<_, Tally<u8>>(&cluster, &node));
     assert_eq!(runtime().block_on(remote.apply(7)).err(), None);
+    // Each of these runtimes ends with the task that was to send the command.
+    for _ in 0..3 {
+        let mut brief = tokio::runtime::Builder::new_current_thread();
+        let brief = brief.enable_all().build().expect("a runtime");
+        assert_eq!(brief.block_on(poll_once(remote.apply(7))), None);
+    }
+    assert_eq!(runtime().block_on(remote.apply(7)).err(), None);
 }
 
 #[tokio::test]
