@@ -49,7 +49,8 @@ use crate::sql::Analyser;
 use crate::tls::Settings;
 
 /// The handle through which the host (your application) runs one node of a cluster. Clones refer to
-/// the same node. The node stops when the last one is dropped.
+/// the same node, and handles of roles and states count as clones. When the last one is dropped,
+/// the node stops in the background: await [`shutdown`](Self::shutdown) before you start it anew.
 pub struct ClusterNetworkManager<S: Runtime> {
     inner: Arc<Inner<S>>,
 }
@@ -316,8 +317,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// A [state on disk](crate::StateOnDisk) finishes and commits the log entry in progress; the
     /// next start applies the rest. This waits 10 s for that. If a method of the state takes
     /// longer, do not open its files again before the state is dropped. After this, only
-    /// [`Replicated`](crate::Replicated) handles keep a state open, including those that you have
-    /// moved into a participant or an `answer` function. This does not wait for a `read` of a
+    /// [`Replicated`](crate::Replicated) handles keep a state open. The participant and the
+    /// `answer` functions are dropped once their calls end. This does not wait for a `read` of a
     /// snapshot that another node fetches: that reader is dropped when the `read` returns.
     pub async fn shutdown(&self) {
         let Some(running) = self.running_or_stopped() else {

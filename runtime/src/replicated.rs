@@ -282,7 +282,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
             }
             Ok(answers)
         };
-        let _first_one_counts = self.slot.answers.set(Box::new(answers));
+        self.slot.set_answers(Arc::new(answers));
     }
 
     /// Subscribes to the changes that commands make to this node's copy of the state from now on.

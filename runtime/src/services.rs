@@ -124,7 +124,6 @@ pub(crate) struct Services {
     /// Events from this process, which are never dropped.
     own: Sender<ServiceEvent>,
     inbox: Mutex<Option<Inbox>>,
-    participant: Option<Arc<dyn AnyParticipant>>,
     source: Mutex<Source>,
     /// The migrated sessions that events have reported.
     pub(crate) sessions_migrated: AtomicU64,
@@ -134,6 +133,8 @@ pub(crate) struct Services {
 struct Inbox {
     received: Receiver<ServiceEvent>,
     own: Receiver<ServiceEvent>,
+    /// It ends with the task: it may hold a handle, and would then keep itself alive.
+    participant: Option<Arc<dyn AnyParticipant>>,
 }
 
 impl Inbox {
@@ -160,6 +161,7 @@ impl Services {
         let inbox = Inbox {
             received: receiver,
             own: own_receiver,
+            participant,
         };
         // The host has not yet reported what an earlier boot prepared.
         let unreported = TransactionStatus {
@@ -172,7 +174,6 @@ impl Services {
             received_bytes: Mutex::default(),
             own,
             inbox: Mutex::new(Some(inbox)),
-            participant,
             source: Mutex::new(Source::Stopped(unreported, sessions::Status::default())),
             sessions_migrated: AtomicU64::new(0),
             numbers: AtomicU64::new(1),

@@ -160,7 +160,7 @@ impl Request {
         let answer = move || {
             let (_turn, end) = (turn, runtime.now() + ANSWERING_MAX);
             let is_enough = |bytes| bytes >= full_bytes || runtime.now() >= end;
-            asked.answers.get().map(|answer| answer(&parts, &is_enough))
+            asked.answers().map(|answer| answer(&parts, &is_enough))
         };
         let answers = match is_on_disk {
             true => context

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fs::File;
 use std::io::Read;
-use std::panic::catch_unwind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
@@ -142,13 +142,13 @@ pub(crate) struct Slot {
     /// Whether these are commands of the machine.
     are_commands: OnceLock<fn(&[u8]) -> bool>,
     /// Answers the questions of clients that are not nodes.
-    pub(super) answers: OnceLock<Answers>,
+    answers: Mutex<Option<Answers>>,
 }
 
 /// Answers questions, one part each. It stops early once the given function, which gets the bytes
 /// so far, returns true.
 pub(super) type Answers =
-    Box<dyn Fn(&[u8], &dyn Fn(usize) -> bool) -> Result<Vec<u8>, Unanswered> + Send + Sync>;
+    Arc<dyn Fn(&[u8], &dyn Fn(usize) -> bool) -> Result<Vec<u8>, Unanswered> + Send + Sync>;
 
 /// Why questions get no answers.
 pub(super) enum Unanswered {
@@ -250,7 +250,7 @@ impl Slot {
             changed: Event::new(),
             halted: OnceLock::new(),
             are_commands: OnceLock::new(),
-            answers: OnceLock::new(),
+            answers: Mutex::default(),
         })
     }
 
@@ -414,6 +414,18 @@ impl Slot {
         self.is_closed() || self.halted.get().is_some()
     }
 
+    pub(super) fn answers(&self) -> Option<Answers> {
+        lock(&self.answers).clone()
+    }
+
+    /// Only the first call has an effect, and only while the node runs.
+    pub(super) fn set_answers(&self, answers: Answers) {
+        let mut known = lock(&self.answers);
+        if known.is_none() && !self.queue.is_closed() {
+            *known = Some(answers);
+        }
+    }
+
     /// Halts the machine permanently.
     pub(crate) fn halt(&self, reason: &str) {
         let _only_once = self.halted.set(reason.to_owned());
@@ -427,7 +439,11 @@ impl Slot {
         let mut failed = std::mem::take(&mut *waiting);
         // The task may still end a batch.
         waiting.commands.pace = std::mem::take(&mut failed.commands.pace);
+        // The host's function may hold a handle, and would then keep itself alive.
+        let answers = lock(&self.answers).take();
         drop((waiting, failed));
+        // A panic of the host's destructor must not keep the driver from flushing the log.
+        let _panicked = catch_unwind(AssertUnwindSafe(|| drop(answers)));
         drop(lock(&self.work).take());
         self.changed.notify(usize::MAX);
     }

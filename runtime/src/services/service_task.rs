@@ -27,6 +27,7 @@ use crate::event::ClusterEvent;
 use crate::link::connecting;
 use crate::link::resettable_timer::ResettableTimer;
 use crate::node_context::NodeContext;
+use crate::participant::AnyParticipant;
 use crate::replicated::transfer;
 use crate::replicated::transfer::messages::STATES;
 use crate::runtime::Runtime;
@@ -54,12 +55,13 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
     let Some(inbox) = inbox.unwrap_or_else(PoisonError::into_inner).take() else {
         return;
     };
-    recover(&context);
+    recover(&context, inbox.participant.clone());
     // A late answer to the last process must not find its ticket here.
     let mut random = [0; 8];
     random.copy_from_slice(&context.runtime.entropy()[..8]);
     let mut task = Task {
         context: context.clone(),
+        participant: inbox.participant.clone(),
         machines: Arc::new(ServiceMachines {
             transactions: Transactions::new(me).into(),
             sessions: Sessions::new(me).into(),
@@ -99,10 +101,13 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
 }
 
 /// Asks the host what it had prepared when its last process ended.
-fn recover<S: Runtime>(context: &Arc<NodeContext<S>>) {
+fn recover<S: Runtime>(
+    context: &Arc<NodeContext<S>>,
+    participant: Option<Arc<dyn AnyParticipant>>,
+) {
     let context = context.clone();
     context.clone().tasks.spawn(async move {
-        let in_doubt = match &context.services.participant {
+        let in_doubt = match participant {
             Some(participant) => loop {
                 if let Some(in_doubt) = participant.in_doubt().await {
                     break in_doubt;
@@ -121,12 +126,12 @@ fn recover<S: Runtime>(context: &Arc<NodeContext<S>>) {
 }
 
 /// Has the host prepare a transaction; `None` if it panics.
-async fn prepare_at_host<S: Runtime>(
-    context: &NodeContext<S>,
+async fn prepare_at_host(
+    participant: Option<&dyn AnyParticipant>,
     transaction: TransactionId,
     operations: Vec<Payload>,
 ) -> Option<transaction::Vote> {
-    let Some(participant) = &context.services.participant else {
+    let Some(participant) = participant else {
         let why = "its host takes part in no transactions: see Builder::participant".into();
         return Some(transaction::Vote::No { why });
     };
@@ -134,9 +139,13 @@ async fn prepare_at_host<S: Runtime>(
 }
 
 /// Refuses a transaction, and aborts it: the host may have locked something before it panicked.
-async fn undo_after_panic<S: Runtime>(context: &NodeContext<S>, transaction: TransactionId) {
+async fn undo_after_panic<S: Runtime>(
+    context: &NodeContext<S>,
+    participant: Option<&dyn AnyParticipant>,
+    transaction: TransactionId,
+) {
     let tell = |input| context.services.tell(ServiceEvent::Transactions(input));
-    let mut abort = pin!(finish_at_host(context, transaction, false));
+    let mut abort = pin!(finish_at_host(context, participant, transaction, false));
     let in_time = context.runtime.within(UNDO_MAX, &mut abort).await;
     let why = "its host panicked".into();
     tell(transaction::Input::Undoing { transaction, why });
@@ -152,10 +161,11 @@ async fn undo_after_panic<S: Runtime>(context: &NodeContext<S>, transaction: Tra
 /// Has the host commit or abort a transaction until it succeeds. False if the node stops first.
 async fn finish_at_host<S: Runtime>(
     context: &NodeContext<S>,
+    participant: Option<&dyn AnyParticipant>,
     transaction: TransactionId,
     commits: bool,
 ) -> bool {
-    let Some(participant) = &context.services.participant else {
+    let Some(participant) = participant else {
         return false;
     };
     while let Err(error) = participant.finish(transaction, commits).await {
@@ -185,6 +195,7 @@ fn warn_of_forgotten(node: NodeId, command: &TransactionCommand, outcome: Option
 
 struct Task<S: Runtime> {
     context: Arc<NodeContext<S>>,
+    participant: Option<Arc<dyn AnyParticipant>>,
     machines: Arc<ServiceMachines>,
     first_ticket: u64,
     /// Who waits for the end of a transaction.
@@ -278,7 +289,7 @@ impl<S: Runtime> Task<S> {
         // A boot without a participant votes no, so a commit is of what an earlier boot prepared.
         // A confirmation would let the log forget it before a later boot has carried it out.
         let is_commit = matches!(message, transaction::Message::Finish { commits: true, .. });
-        if !is_commit || self.context.services.participant.is_some() {
+        if !is_commit || self.participant.is_some() {
             self.step_transactions(transaction::Input::Received { from, message });
         }
     }
@@ -411,10 +422,11 @@ impl<S: Runtime> Task<S> {
     /// The host prepares a transaction. Each has a task of its own, so that one that waits for a
     /// lock never holds up the end of the one that has it.
     fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) {
-        let context = self.context.clone();
+        let (context, participant) = (self.context.clone(), self.participant.clone());
         self.context.tasks.spawn(async move {
-            let Some(vote) = prepare_at_host(&context, transaction, operations).await else {
-                return undo_after_panic(&context, transaction).await;
+            let participant = participant.as_deref();
+            let Some(vote) = prepare_at_host(participant, transaction, operations).await else {
+                return undo_after_panic(&context, participant, transaction).await;
             };
             let is_prepared = vote == transaction::Vote::Yes;
             let prepared = transaction::Input::Prepared { transaction, vote };
@@ -422,16 +434,16 @@ impl<S: Runtime> Task<S> {
             // A node that was started since may have asked the host what is in doubt too early to
             // find this one. The vote was never sent, so nobody can have committed it.
             if !context.services.try_tell(prepared) && is_prepared {
-                finish_at_host(&context, transaction, false).await;
+                finish_at_host(&context, participant, transaction, false).await;
             }
         });
     }
 
     /// The host finishes a transaction, with as many retries as it needs.
     fn finish(&self, transaction: TransactionId, commits: bool) {
-        let context = self.context.clone();
+        let (context, participant) = (self.context.clone(), self.participant.clone());
         self.context.tasks.spawn(async move {
-            if finish_at_host(&context, transaction, commits).await {
+            if finish_at_host(&context, participant.as_deref(), transaction, commits).await {
                 let finished = transaction::Input::Finished { transaction };
                 context.services.tell(ServiceEvent::Transactions(finished));
             }

@@ -2436,6 +2436,8 @@ async fn shutdown_drops_a_state_on_disk_that_the_host_does_not_hold() {
     let state = node.replicated_on_disk("gated", gated).await;
     let state = state.expect("it runs");
     leader(&node).await;
+    let own = state.clone();
+    state.answer(move |_, (): ()| drop(own.clone()));
     let mut applied = Box::pin(async move { state.apply(()).await });
     assert_eq!(poll_once(&mut applied).await, None);
     let begun = with_timeout(&TokioRuntime::default(), "the command", has_begun.recv()).await;

@@ -346,6 +346,9 @@ async fn prepare_that_outlasts_the_node_is_aborted<S: Runtime>() {
     open.send(()).await.expect("it waits");
     let call = with_timeout(&S::default(), "abort", called.recv()).await;
     assert_eq!(call, Ok("abort"));
+    // Although a handle is left, as there would be if the participant held one.
+    let call = with_timeout(&S::default(), "the participant's drop", called.recv()).await;
+    assert!(call.is_err(), "{call:?}");
 }
 
 async fn participant_finishes_what_it_has_prepared_before_it_leaves<S: Runtime>() {
