@@ -6,6 +6,7 @@
 //!   [another node](super::transfer).
 
 use std::io::{self, Read};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use quorate_core::id::LogIndex;
@@ -100,8 +101,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ) -> Result<Replicated<S, M>, Error> {
         let context = self.context()?;
         let runtime = &context.runtime;
-        let found = runtime.blocking(move || (state.applied(), state)).await;
+        let read = move || (catch_unwind(AssertUnwindSafe(|| state.applied())), state);
+        let found = runtime.blocking(read).await;
         let (applied, state) = found.map_err(|_| self.stop_reason())?;
+        let applied = applied.unwrap_or_else(|_| Err(io::Error::other("`applied` panicked")));
         let applied = applied.map_err(|error| {
             let reason = storage_failed(error).to_string();
             match quorate_core::id::MachineName::new(name) {

@@ -1271,6 +1271,7 @@ impl StateMachine for Gated {
 
 impl StateOnDisk for Gated {
     fn applied(&self) -> io::Result<LogIndex> {
+        assert_ne!(self.count, u64::MAX, "the test wants a panic");
         Ok(LogIndex(0))
     }
 
@@ -2417,6 +2418,27 @@ fn remote_state_works_from_successive_runtimes() {
         assert_eq!(brief.block_on(poll_once(remote.apply(7))), None);
     }
     assert_eq!(runtime().block_on(remote.apply(7)).err(), None);
+}
+
+#[tokio::test]
+async fn panic_while_a_state_on_disk_is_opened_is_not_blamed_on_the_node() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let node = TestCluster::new(directory.path())
+        .started::<TokioRuntime>(1, 1)
+        .await;
+    let (begun, gate) = async_channel::unbounded();
+    let state = Gated {
+        begun,
+        gate,
+        count: u64::MAX,
+        commits: async_channel::unbounded().0,
+    };
+    let error = node.replicated_on_disk("gated", state).await.err();
+    assert!(
+        matches!(error, Some(Error::StateHalted { .. })),
+        "{error:?}"
+    );
+    node.shutdown().await;
 }
 
 #[tokio::test]
