@@ -61,6 +61,11 @@ fn parse(head: &[u8]) -> Result<Option<Request>, Response> {
         }
     };
     let target = parsed.path.unwrap_or("/");
+    // A server must accept the absolute form (RFC 9112 §3.2.2).
+    let target = match target.strip_prefix("http://") {
+        Some(rest) => rest.find('/').map_or("/", |path| &rest[path..]),
+        None => target,
+    };
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     Ok(Some(Request {
         method,
@@ -97,6 +102,8 @@ mod tests {
             query: "verbose".into(),
         };
         assert_eq!(parse(whole).expect("well formed"), Some(request));
+        let absolute = parse(b"GET http://db-1:80/readyz?verbose HTTP/1.1\r\n\r\n");
+        assert_eq!(absolute.ok(), parse(whole).ok());
     }
 
     #[test]
