@@ -59,7 +59,8 @@
 //! A task that blocks a thread of the runtime can delay the node's heartbeats, and after 0.1 s the
 //! other nodes may replace a leader. That includes waiting for a `Mutex` that another thread holds
 //! during I/O. The node then logs `the event loop has stalled`. Move such work to `spawn_blocking`,
-//! or start the node on a runtime of its own:
+//! but leave some of its threads free: they also write the node's log. Or start the node on a
+//! runtime of its own:
 //!
 //! ```no_run
 //! # use quorate_tokio::ClusterNetworkManager;

@@ -168,7 +168,7 @@ pub enum DiskError {
         ours: Name,
     },
     /// Another process is using the log.
-    #[error("{} is in use by another process", file.display())]
+    #[error("{} is in use by another process, or by a node that still runs", file.display())]
     InUse {
         /// The location of the log.
         file: PathBuf,

@@ -108,9 +108,12 @@ impl HealthCheckResult {
         }));
         let own = view.is_disk_stalled.then_some(&status.me.node);
         let stalled = own.into_iter().chain(&view.stalled_voters);
-        problems.extend(
-            stalled.map(|node| format!("the disk of {node} completes no write: check its device")),
-        );
+        problems.extend(stalled.map(|node| {
+            format!(
+                "the disk of {node} completes no write: check its device, and whether its process \
+                 has run out of file descriptors or blocking threads"
+            )
+        }));
         problems.extend(view.was_snapshot_too_large.then(|| {
             "the replicated states exceed the 128 MiB of a snapshot, so the log grows: shrink \
              them, or keep the large ones on disk (`StateOnDisk`). `quorate backup` then tries \

@@ -253,8 +253,8 @@ pub enum Refusal {
     /// No answer in time. The command may still take effect: ask again with the same client and
     /// request.
     #[error(
-        "no answer in time: the command may still take effect. To repeat commands safely, give \
-         each a client and a request (`propose_as`, `apply_as`)"
+        "no answer in time: the command may still take effect. A program can safely repeat \
+         what it sends with `propose_as` or `apply_as`"
     )]
     Unknown,
     /// Too many proposals wait here, or too much waits at the leader to be committed. This one has

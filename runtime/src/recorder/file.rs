@@ -115,7 +115,8 @@ impl RecordingFile {
         private::create_directory(&recording.directory)?;
         let number = make_room(recording, node)?;
         if !leaves_free_space(&recording.directory, len) {
-            let message = "the rest of the disk is left to the write-ahead log";
+            let message = "the rest of the disk is left to the write-ahead log; delete old \
+                           recordings, and lower recorder.bytes_max";
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
         let path = recording

@@ -65,7 +65,11 @@ pub(crate) async fn run(options: &Recording) -> Result<Report> {
     fs::create_dir_all(out)?;
     let (path, part) = (out.join(&name), out.join(format!("{name}.part")));
     if path.exists() {
-        return Err(format!("{} is there already", path.display()).into());
+        return Err(format!(
+            "{} is there already; delete it to fetch what has been added",
+            path.display()
+        )
+        .into());
     }
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);
