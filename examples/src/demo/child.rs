@@ -84,7 +84,10 @@ pub(crate) async fn start(
             config.raft.snapshot_bytes = 64 << 10;
         });
     if let Some(directory) = record {
-        builder = builder.record(Recording::new(directory));
+        builder = builder.record(Recording {
+            recordings_max: 1000,
+            ..Recording::new(directory)
+        });
     }
     if let Some(account) = account {
         builder = builder.participant(account);

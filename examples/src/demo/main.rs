@@ -116,6 +116,11 @@ async fn play(arguments: &Arguments) -> io::Result<bool> {
     narrator.say(&format!(
         "certificates made; starting {voters} processes on loopback"
     ));
+    if let Some(recordings) = &arguments.record {
+        // A node would only warn, and run without a recording.
+        let created = std::fs::create_dir_all(recordings);
+        created.map_err(|it| io::Error::other(format!("{}: {it}", recordings.display())))?;
+    }
     let mut cluster = Cluster::start(directory.path(), voters, arguments.record.clone())?;
     let ended = told(arguments, directory.path(), &mut cluster, &narrator).await;
     cluster.stop().await;
