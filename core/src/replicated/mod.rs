@@ -130,7 +130,7 @@ pub enum ReplicaError {
     /// Another node came to other replies from the same entries.
     #[error(
         "up to entry {index} this node gave other replies than the leader: `apply` must depend on \
-         nothing but the state and the entry"
+         nothing but the state and the entry, and a new version must not change a reply"
     )]
     Diverged {
         /// The last of them.
@@ -376,10 +376,12 @@ pub fn kept_apart(saved: &[u8]) -> Option<KeptApart<'_>> {
     })
 }
 
-/// Continues the checksum of a state that travels in parts; start with 0.
+/// Continues the checksum of replies, or of a state that travels in parts; start with 0.
 #[must_use]
 pub fn checksum_with(before: u32, part: &[u8]) -> u32 {
-    before.rotate_left(1) ^ crc32c(part)
+    // Without the multiplication, two equal differences 32 parts apart would cancel out.
+    let mixed = (before ^ crc32c(part)).wrapping_mul(0x9e37_79b1);
+    mixed ^ (mixed >> 15)
 }
 
 /// Appends a state that serde encodes, for [`Replica::save`].
@@ -553,6 +555,18 @@ mod tests {
             let repeated = replica.apply(LogIndex(6), ClientId(1), &commands(&["a"]));
             assert_eq!(repeated, Ok(None), "the state holds it");
             assert_eq!(replica.state().0.len(), 1);
+        }
+    }
+
+    #[test]
+    fn equal_differences_do_not_cancel_out_in_the_checksum() {
+        let sum = |differs: &dyn Fn(u64) -> bool| {
+            (0..INTERVAL).fold(0, |sum, at| checksum_with(sum, &[differs(at).into()]))
+        };
+        let same = sum(&|_| false);
+        assert_ne!(sum(&|_| true), same);
+        for distance in 1..=128 {
+            assert_ne!(sum(&|at| at == 7 || at == 7 + distance), same, "{distance}");
         }
     }
 
