@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::control::{self, PlacementCommand, RestartEnd, RestartSchedule};
+use quorate_core::control::{self, PlacementCommand, RestartEnd, RestartPlan, RestartSchedule};
 use quorate_core::id::{LogIndex, NodeId, Peer};
 use quorate_core::membership::Member;
 use quorate_core::node::Refusal;
@@ -192,6 +192,16 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let applied = self.propose(control::Command::Placement(begin)).await?;
         applied.outcome.map_err(Error::NotDecided)?;
         Ok(applied.index)
+    }
+
+    /// Returns the latest rolling restart that this node knows, with its result if it has ended.
+    /// Ask after this node's own restart, or after it has missed events. Dropping the future
+    /// changes nothing.
+    ///
+    /// # Errors
+    /// [`Error`] when the node is not running.
+    pub async fn last_restart(&self) -> Result<Option<RestartPlan>, Error> {
+        Ok(self.view_after_yield().await?.placement.restart.clone())
     }
 
     /// Cancels a rolling restart before the next node's turn. A node whose turn has begun still

@@ -653,6 +653,8 @@ async fn only_bridge_does_not_restart(voters: u64) {
     let plan = two.rolling_restart(restart).await.expect("a quorum");
     let end = end::<TokioRuntime>(&mut events, plan).await;
     assert_eq!((end, turn.len()), (RestartEnd::NotBack { node }, 0));
+    let last = two.last_restart().await.expect("it runs").expect("a plan");
+    assert_eq!((last.id, last.end), (plan, Some(end)));
 }
 
 #[tokio::test]
