@@ -88,13 +88,14 @@ pub enum ClusterEvent {
     /// The voters changed, according to the latest entry in this node's log. During a
     /// joint-consensus change there are two sets.
     VotersChanged(Voters),
-    /// A role changed hands.
+    /// A role changed hands. A node that starts or catches up also reports past changes, so act
+    /// only under a [`HeldRole`](crate::HeldRole).
     RoleChanged {
         /// The name of the role.
         role: RoleName,
         /// The new holder; `None` if no node holds the role.
         holder: Option<Peer>,
-        /// The epoch in force.
+        /// The epoch that began with this change.
         epoch: Epoch,
     },
     /// A failover finished: a new leader holds the roles placed on the leader. Reports how long
@@ -148,8 +149,8 @@ pub enum ClusterEvent {
         /// The node and boot that owned the keys.
         owner: Peer,
     },
-    /// The control log has removed a node, perhaps this one. After a start, the event repeats for
-    /// each other node that is still removed, with the same `at`.
+    /// The control log has removed a node. That node itself may get only `JoinRejected`. After a
+    /// start, the event repeats for each other node that is still removed, with the same `at`.
     Removed {
         /// The removed node.
         node: NodeId,

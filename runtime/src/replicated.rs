@@ -235,7 +235,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     /// Reads this node's copy of the state without contacting other nodes, so it may miss recently
     /// acknowledged commands. If the state is on disk, this blocks the thread while commands are
     /// applied, which [`read`](Self::read) does not. A call from a closure or method of the same
-    /// state can deadlock.
+    /// state can deadlock. Just after a start, the copy may be empty: `read` once to catch up.
     ///
     /// # Errors
     /// [`Error::StateHalted`].
