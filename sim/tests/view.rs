@@ -7,6 +7,7 @@ use quorate_sim::checkers::Violation;
 use quorate_sim::engine::des::{self, Options};
 use quorate_sim::expect::{Compare, Count, Expectation};
 use quorate_sim::plan::Plan;
+use quorate_sim::record::{Record, What};
 use quorate_sim::span::Span;
 use quorate_sim::view::{Caption, Window, build_model, render};
 use quorate_sim::{scenarios, swarm};
@@ -369,4 +370,24 @@ fn a_browser_can_draw_the_page() {
         "{} bytes",
         png.len()
     );
+}
+
+#[test]
+fn long_run_keeps_its_window_and_rare_events_and_counts_the_rest() {
+    let mut record = Record::new(None);
+    (0..70_000).for_each(|us| record.noted(us * 1_000, None, What::Healed));
+    let mut model = build_model(&record);
+    model.events.iter_mut().for_each(|it| it.kind = "acked");
+    model.events[65_535].kind = "crash";
+    let window = Window {
+        from_us: Some(69_000),
+        for_us: None,
+    };
+    let data = data(&render(&Caption::default(), &model, window).html);
+    assert_eq!(data["acked"], 69_999);
+    assert_eq!(data["events_left_out"], 10_000);
+    assert!(column(&data, "events", "kind").contains(&"crash".into()));
+    let gaps = column(&data, "events", "at");
+    assert!(gaps.iter().all(|gap| gap.as_u64() <= Some(2)));
+    assert!(gaps[59_001..].iter().all(|gap| gap == 1));
 }

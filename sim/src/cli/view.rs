@@ -80,6 +80,7 @@ fn print_summary(file: &str, caption: &Caption, page: &Page, json: bool) {
             "to_us": page.to_us,
             "messages": page.messages,
             "messages_left_out": page.messages_left_out,
+            "events_left_out": page.events_left_out,
         });
         return say(object);
     }
@@ -92,10 +93,10 @@ fn print_summary(file: &str, caption: &Caption, page: &Page, json: bool) {
         .for_each(|unmet| say(format!("UNMET {unmet}")));
     let kib = page.html.len() / 1024;
     say(format!("{file}: {kib} KiB, {} messages", page.messages));
-    if page.messages_left_out > 0 {
-        let left_out = page.messages_left_out;
+    let (messages, events) = (page.messages_left_out, page.events_left_out);
+    if messages > 0 || events > 0 {
         complain(format!(
-            "{left_out} messages are left out for the page's size"
+            "{messages} messages and {events} events are left out for the page's size"
         ));
     }
 }

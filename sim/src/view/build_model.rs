@@ -20,11 +20,6 @@ use crate::record::{
 };
 use crate::trace::digest;
 
-/// The model holds at most this many messages; the page keeps fewer.
-const MESSAGES_MAX: usize = 400_000;
-/// The model holds at most this many events.
-const EVENTS_MAX: usize = 60_000;
-
 /// Replays a record and collects everything that its page shows.
 #[must_use]
 pub fn build_model(record: &Record) -> ViewModel {
@@ -152,8 +147,7 @@ impl ModelBuilder {
         to: NodeId,
         message: &Message,
     ) {
-        let has_room = self.view_model.messages.len() < MESSAGES_MAX;
-        let Some(lane_to) = self.lane_of(to).filter(|_| has_room) else {
+        let Some(lane_to) = self.lane_of(to) else {
             self.view_model.messages_omitted += 1;
             return;
         };
@@ -248,14 +242,12 @@ impl ModelBuilder {
     }
 
     fn mark(&mut self, at_ns: u64, lane: u64, kind: &'static str, text: String) {
-        if self.view_model.events.len() < EVENTS_MAX {
-            self.view_model.events.push(Event {
-                at: at_ns / 1_000,
-                lane,
-                kind,
-                text,
-            });
-        }
+        self.view_model.events.push(Event {
+            at: at_ns / 1_000,
+            lane,
+            kind,
+            text,
+        });
     }
 
     fn finish(mut self, record: &Record) -> ViewModel {

@@ -8,13 +8,15 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::view_model::{Delivery, Lane, Sent, ViewModel};
+use super::view_model::{Delivery, Event, Lane, Sent, ViewModel};
 use crate::checkers::Violation;
 use crate::plan::Plan;
 use crate::report::Report;
 
 /// A page holds at most this many messages.
 const MESSAGES_MAX: usize = 30_000;
+/// A page holds at most this many events.
+const EVENTS_MAX: usize = 60_000;
 /// The initial window starts this long before a violation.
 const BEFORE_VIOLATION_US: u64 = 2_000_000;
 /// The initial window ends this long after a violation.
@@ -57,6 +59,8 @@ pub struct Page {
     pub messages: usize,
     /// How many messages it omits to limit its size.
     pub messages_left_out: u64,
+    /// How many events it omits to limit its size.
+    pub events_left_out: usize,
 }
 
 /// The heading of a page: which run it shows, and the result.
@@ -100,6 +104,15 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
     let kept = select_messages(&view_model.messages, from_us, to_us, MESSAGES_MAX);
     let cut = (view_model.messages.len() - kept.len()) as u64;
     let messages_left_out = cut + view_model.messages_omitted;
+    let kept_events = select_events(&view_model.events, from_us, to_us);
+    let events_left_out = view_model.events.len() - kept_events.len();
+    let count = |kind| {
+        view_model
+            .events
+            .iter()
+            .filter(|it| it.kind == kind)
+            .count()
+    };
     let kinds: BTreeSet<_> = kept.iter().map(|sent| sent.kind).collect();
     let kinds: Vec<_> = kinds.into_iter().collect();
     let violation = caption.violation.as_ref().map(|violation| {
@@ -119,7 +132,10 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
         "unmet": caption.unmet,
         "kinds": kinds,
         "lanes": view_model.lanes.iter().map(lane).collect::<Vec<_>>(),
-        "events": events(view_model),
+        "events": events(&kept_events),
+        "events_left_out": events_left_out,
+        "acked": count("acked"),
+        "stale": count("stale"),
         "cuts": cuts(view_model),
         "messages": columns(&kept, &kinds),
         "left_out": messages_left_out,
@@ -137,6 +153,7 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
         to_us,
         messages: kept.len(),
         messages_left_out,
+        events_left_out,
     }
 }
 
@@ -168,6 +185,20 @@ fn select_messages(messages: &[Sent], from: u64, to: u64, most: usize) -> Vec<&S
     kept
 }
 
+/// Selects events like messages; answers to writes are routine. Reversed index bits thin them
+/// evenly, because a gap would look like an outage.
+fn select_events(events: &[Event], from: u64, to: u64) -> Vec<&Event> {
+    let mut kept: Vec<_> = events.iter().enumerate().collect();
+    kept.sort_by_key(|(index, event)| {
+        let is_outside = !(from..=to).contains(&event.at);
+        let is_routine = matches!(event.kind, "acked" | "stale" | "conflict");
+        (is_outside, is_routine, index.reverse_bits())
+    });
+    kept.truncate(EVENTS_MAX);
+    kept.sort_by_key(|(index, _)| *index);
+    kept.into_iter().map(|(_, event)| event).collect()
+}
+
 /// Delta-encodes ascending times.
 fn deltas(moments: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut before = 0;
@@ -182,8 +213,7 @@ fn lane(lane: &Lane) -> Value {
     json!({ "at": at, "changes": changes })
 }
 
-fn events(view_model: &ViewModel) -> Value {
-    let events = &view_model.events;
+fn events(events: &[&Event]) -> Value {
     json!({
         "at": deltas(events.iter().map(|event| event.at)),
         "node": events.iter().map(|event| event.lane).collect::<Vec<_>>(),

@@ -179,7 +179,7 @@ pub struct ViewModel {
     pub cuts: Vec<Cut>,
     /// The messages, by the time of sending.
     pub messages: Vec<Sent>,
-    /// How many messages are not in `messages`: over the limit, or to a node without a lane.
+    /// How many messages are not in `messages`, because their receiver has no lane.
     pub messages_omitted: u64,
     /// When the run ended.
     pub end: u64,

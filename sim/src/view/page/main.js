@@ -195,10 +195,9 @@ const KEY = [
 function drawWords() {
   byId("name").textContent = DATA.name;
   html(byId("name"), "small", {}, DATA.detail);
-  const told = (kind) => run.events.filter((event) => event.kind === kind).length;
   byId("about").textContent = `${run.nodes} nodes, `
     + `${DATA.voters.filter((id) => laneOf(id)).length} voters, ${seconds(run.end, 1)} s · `
-    + `${told("acked")} writes acknowledged, ${told("stale")} refused as stale · `
+    + `${DATA.acked} writes acknowledged, ${DATA.stale} refused as stale · `
     + `trace ${DATA.trace}`;
   const verdict = byId("verdict");
   const bad = DATA.violation || DATA.unmet.length;

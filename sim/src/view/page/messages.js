@@ -40,6 +40,7 @@ function drawMessages() {
       + (far ? "zoom in, or m for routine ones)" : "zoom in, or press m)");
   }
   if (DATA.left_out) told += `. This page leaves out ${count(DATA.left_out)} messages for its size`;
+  if (DATA.events_left_out) told += `. ${count(DATA.events_left_out)} events are left out`;
   return told + ".";
 }
 
