@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 use quorate_core::id::{LinkId, Lsn, NodeId};
 use quorate_core::node::{Action, Arrival, Event};
 use quorate_core::notice::Notice;
-use quorate_core::recording::{Start, Tail};
+use quorate_core::recording::{self, Start, Tail};
 use quorate_core::time::{Time, Wake};
 use quorate_core::wire::Message;
 
@@ -71,6 +71,14 @@ pub enum What {
     Healed,
     /// A checker found a violation.
     Violated(Violation),
+}
+
+impl What {
+    /// Whether a recording ends while its process runs on.
+    pub(crate) fn is_recorder_stop(&self) -> bool {
+        use recording::End::{Behind, Full, TooLong};
+        matches!(self, What::Ended(Tail::Ended(Full | Behind | TooLong)))
+    }
 }
 
 /// One event of a run.
@@ -336,10 +344,10 @@ impl Record {
         }
     }
 
-    /// The messages still under way at the end, their connections open at both ends: the trace
+    /// The messages never read whose connections are still open at trace event `at`: the trace
     /// event that sent each, to whom, and the hash of its content.
-    pub fn under_way(&self) -> impl Iterator<Item = (usize, NodeId, u64)> {
-        let is_open = |conn: &usize| !self.closed.contains_key(conn);
+    pub fn under_way(&self, at: usize) -> impl Iterator<Item = (usize, NodeId, u64)> {
+        let is_open = move |conn: &usize| self.closed.get(conn).is_none_or(|it| *it > at);
         let open = self
             .sent
             .iter()

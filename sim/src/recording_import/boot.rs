@@ -81,15 +81,6 @@ impl ReplayedBoot {
         self.steps.last().map_or(self.start.now, |step| step.now)
     }
 
-    /// Whether the recording ends because the process ended.
-    pub(super) fn is_over(&self) -> bool {
-        use quorate_core::recording::End;
-        match self.tail {
-            Tail::Ended(End::Stopped | End::Halted) | Tail::Cut { .. } => true,
-            Tail::Ended(End::Full | End::Behind | End::TooLong) => false,
-        }
-    }
-
     pub(super) fn recorded_boot(&self, place: Alignment) -> RecordedBoot {
         RecordedBoot {
             file: self.file.clone(),

@@ -112,7 +112,7 @@ impl Merge<'_> {
         }
         let ended = What::Ended(this.tail);
         self.record.noted(self.now_ns, Some(this.peer.node), ended);
-        if this.is_over() {
+        if !What::Ended(this.tail).is_recorder_stop() {
             let ends: Vec<_> = self.connections[index].values().copied().collect();
             self.record.closed(&ends);
         }

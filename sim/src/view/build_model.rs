@@ -3,7 +3,7 @@
 //! It replays the boots of the record to get each node's state after every event. It matches a
 //! received message to its send as the record does: by cause and content.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::control::{Command as ControlCommand, Effect, Refused};
 use quorate_core::id::{NodeId, Ticket};
@@ -30,10 +30,16 @@ pub fn build_model(record: &Record) -> ViewModel {
         while let Some(change) = changes.next_if(|change| change.before <= number) {
             builder.on_condition(change, &boots);
         }
+        if let Some(node) = this.node.filter(|_| this.what.is_recorder_stop()) {
+            builder.unrecorded.insert(node);
+            let unread = record.under_way(number).filter(|(_, to, _)| *to == node);
+            builder.set_delivery(unread, Delivery::Unknown);
+        }
         builder.on_trace_event(number, this, &boots);
     }
     changes.for_each(|change| builder.on_condition(change, &boots));
-    builder.finish(record)
+    builder.set_delivery(record.under_way(record.all.len()), Delivery::InFlight);
+    builder.view_model
 }
 
 #[derive(Default)]
@@ -44,6 +50,8 @@ struct ModelBuilder {
     in_flight: BTreeMap<(usize, NodeId, u64), VecDeque<usize>>,
     /// The current condition of each machine.
     conditions: BTreeMap<NodeId, MachineCondition>,
+    /// The nodes that run on after the end of their recording.
+    unrecorded: BTreeSet<NodeId>,
     /// The description of each write that awaits its reply.
     pending_writes: BTreeMap<(NodeId, Ticket), String>,
 }
@@ -97,6 +105,7 @@ impl ModelBuilder {
             }
             What::Started { start, .. } => {
                 self.view_model.voters.extend(start.config.voters.iter());
+                self.unrecorded.remove(&node);
                 Some("start")
             }
             What::Crashed { .. } | What::Ended(Tail::Cut { .. }) => Some("crash"),
@@ -161,7 +170,10 @@ impl ModelBuilder {
             kind: (name, family(message)),
             is_folded: is_routine(message),
             text,
-            delivery: Delivery::Lost,
+            delivery: match self.unrecorded.contains(&to) {
+                true => Delivery::Unknown,
+                false => Delivery::Lost,
+            },
         });
     }
 
@@ -226,6 +238,10 @@ impl ModelBuilder {
         let lane = &mut self.view_model.lanes[lane];
         let condition = self.conditions.get(&node).copied().unwrap_or_default();
         let base = State {
+            up: match self.unrecorded.contains(&node) {
+                true => ProcessState::Unrecorded,
+                false => ProcessState::Down,
+            },
             boot: lane.state.boot,
             paused: condition.is_paused,
             is_disk_slow: condition.is_disk_slow,
@@ -250,13 +266,15 @@ impl ModelBuilder {
         });
     }
 
-    fn finish(mut self, record: &Record) -> ViewModel {
-        for key in record.under_way() {
-            if let Some(sent) = self.take_in_flight(key) {
-                sent.delivery = Delivery::InFlight;
+    /// Corrects the delivery of messages that count as lost so far.
+    fn set_delivery(&mut self, keys: impl Iterator<Item = (usize, NodeId, u64)>, to: Delivery) {
+        for key in keys {
+            if let Some(sent) = self.take_in_flight(key)
+                && sent.delivery == Delivery::Lost
+            {
+                sent.delivery = to;
             }
         }
-        self.view_model
     }
 }
 
@@ -354,7 +372,7 @@ mod tests {
     use quorate_core::id::{ClusterId, LinkId, LogIndex, Lsn, Peer, Term};
     use quorate_core::membership::{Message as M, Nack};
     use quorate_core::node::Config;
-    use quorate_core::recording::Start;
+    use quorate_core::recording::{End, Start};
     use quorate_core::seed::Seed;
     use quorate_core::time::Time;
 
@@ -483,6 +501,25 @@ mod tests {
             .collect();
         let (held, lost) = (Delivery::InFlight, Delivery::Lost);
         assert_eq!(deliveries, [Delivery::Delivered(8), held, held, lost, lost]);
+    }
+
+    #[test]
+    fn node_with_a_full_recording_is_not_down_and_loses_no_messages() {
+        let mut record = pair();
+        let down = |link| Input::LinkDown { link: LinkId(link) };
+        let sends = [(0, nack(1)), (1, nack(2))];
+        step(&mut record, 1, 1, Input::Tick, &sends);
+        step(&mut record, 2, 1, down(0), &[]);
+        record.noted(3_000, Some(NodeId(2)), What::Ended(Tail::Ended(End::Full)));
+        step(&mut record, 4, 1, Input::Tick, &sends[1..]);
+        step(&mut record, 5, 1, down(1), &[]);
+        let model = build_model(&record);
+        assert_eq!(model.lanes[1].state.up, ProcessState::Unrecorded);
+        let found: Vec<_> = model.messages.iter().map(|it| it.delivery).collect();
+        assert_eq!(
+            found,
+            [Delivery::Lost, Delivery::Unknown, Delivery::Unknown]
+        );
     }
 
     #[test]

@@ -229,12 +229,13 @@ fn cuts(view_model: &ViewModel) -> Vec<Value> {
 }
 
 /// Encodes the messages by column. `kind` is an index into `kinds`. `delivery` is the latency, -1
-/// for lost, or -2 for still in flight.
+/// for lost, -2 for still in flight, or -3 for unknown.
 fn columns(messages: &[&Sent], kinds: &[(&str, &str)]) -> Value {
     let delivery = |sent: &&Sent| match sent.delivery {
         Delivery::Delivered(us) => json!(us),
         Delivery::Lost => json!(-1),
         Delivery::InFlight => json!(-2),
+        Delivery::Unknown => json!(-3),
     };
     let messages = || messages.iter();
     json!({

@@ -19,6 +19,8 @@ pub enum ProcessState {
     Starting,
     /// It runs.
     Running,
+    /// Its recording ended while it ran.
+    Unrecorded,
 }
 
 /// A node at one moment, as far as the page shows it.
@@ -58,6 +60,7 @@ impl State {
     /// The state as flat fields: one for each member (`m3`) and role (`r:primary`).
     fn fields(&self) -> Map<String, Value> {
         let up = match self.up {
+            ProcessState::Unrecorded => -1,
             ProcessState::Down => 0,
             ProcessState::Starting => 1,
             ProcessState::Running => 2,
@@ -143,6 +146,8 @@ pub enum Delivery {
     Lost,
     /// Its connection still held it when the run ended.
     InFlight,
+    /// The receiver's recording ended too early to show it.
+    Unknown,
 }
 
 /// A message between two nodes.

@@ -161,7 +161,7 @@ function drawStretch(plot, part, y) {
     el(plot, "line", { class: "slow", x1: at[0] + 2, x2: at[0] + width,
       y1: y + 15 * box.scale, y2: y + 15 * box.scale });
   }
-  const words = part.look === "down" ? ["down"]
+  const words = ["down", "unrecorded"].includes(part.look) ? [part.look]
     : part.look === "follower" ? ["follower · term " + part.term, "t" + part.term]
     : [part.look + " · term " + part.term, "t" + part.term];
   // A mark may stand where a stretch begins.

@@ -2,6 +2,7 @@
 // routine (heartbeats, probes, acknowledgements) close up, of a selected node, or on request.
 const ARROWS_MAX = 300;
 const FAR = 5e6, NEAR = 400e3, AROUND = 60e3;
+const UNREAD = { "-1": "not delivered", "-2": "under way at the end", "-3": "receiver unrecorded" };
 
 function chosenMessages() {
   const focus = cursor.t !== null && inView(cursor.t) ? cursor.t
@@ -56,14 +57,14 @@ function drawMessage(g, m) {
   let x2 = arrives ? xOf(m.at + m.delivery) : x1 + 7;
   let end = y2;
   if (m.delivery === -1) end = y1 + (y2 - y1) * Math.min(0.5, 30 / Math.abs(y2 - y1));
-  if (m.delivery === -2) end = y1 + (y2 - y1) * 0.75;
+  if (m.delivery <= -2) end = y1 + (y2 - y1) * 0.75;
   const classes = ["message", m.folded && "folded", m.delivery === -1 && "lost",
-    m.delivery === -2 && "underway", near && "near"].filter(Boolean).join(" ");
+    m.delivery <= -2 && "underway", near && "near"].filter(Boolean).join(" ");
   const arrow = el(g, "g", { class: m.family });
   const d = `M${x1} ${y1} L${x2} ${end}`;
   const hit = el(arrow, "path", { class: "catch", d, "data-at": m.at, "data-node": m.from });
   const outcome = arrives ? ` after ${(m.delivery / 1e3).toFixed(2)} ms`
-    : m.delivery === -1 ? ", not delivered" : ", under way at the end";
+    : ", " + UNREAD[m.delivery];
   el(hit, "title", {}, `${seconds(m.at, 6)} s  ${nameOf(m.from)} → ${nameOf(m.to)}  ${m.kind} ${m.text}${outcome}`);
   el(arrow, "path", { class: classes, d });
   if (m.delivery === -1) {

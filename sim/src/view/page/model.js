@@ -69,6 +69,8 @@ function stateAt(node, t) {
   return state;
 }
 
+const alive = (state) => ["unrecorded", "down", "starting", state.role][state.up + 1];
+
 // Stretches of a lane that look the same, and the moments its leader's commit grew.
 const stretches = run.lanes.map((lane) => {
   const parts = [], commits = [];
@@ -77,7 +79,7 @@ const stretches = run.lanes.map((lane) => {
     fold(state, changes);
     const at = lane.at[i];
     if ("commit" in changes && state.role === "leader") commits.push([at, state.commit]);
-    const look = state.up === 0 ? "down" : state.up === 1 ? "starting" : state.role;
+    const look = alive(state);
     const { term, paused, slow } = state;
     const before = parts[parts.length - 1];
     const same = before && before.look === look && before.term === term

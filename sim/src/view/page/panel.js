@@ -16,8 +16,6 @@ function drawPanel() {
   else clusterPanel(t);
 }
 
-const alive = (state) => (state.up === 0 ? "down" : state.up === 1 ? "starting" : state.role);
-
 function heading(name, part, t) {
   const h2 = html(panel, "h2", {}, name);
   html(h2, "span", { class: "part" }, part);
@@ -37,8 +35,8 @@ function clusterPanel(t) {
     html(name, "span", { class: "dot " + alive(state), style: `--h:${hue(state.term)}` });
     name.append(nameOf(node));
     html(row, "td", {}, alive(state) + (state.paused ? ", paused" : ""));
-    html(row, "td", {}, state.up ? state.term : "–");
-    html(row, "td", {}, state.up ? state.commit : "–");
+    html(row, "td", {}, state.up > 0 ? state.term : "–");
+    html(row, "td", {}, state.up > 0 ? state.commit : "–");
     row.addEventListener("click", () => select(cursor.t ?? t, node));
   }
   eventList("Events", run.events.filter((e) => e.kind !== "acked"), t, 12);
@@ -46,7 +44,7 @@ function clusterPanel(t) {
 
 function nodePanel(node, t) {
   const state = stateAt(node, t);
-  const part = state.up === 0 ? "down" : state.up === 1 ? "starting"
+  const part = state.up < 2 ? alive(state)
     : state.role === "leader" ? `leader of term ${state.term}` : `${state.role}, term ${state.term}`;
   heading(nameOf(node), part + (state.paused ? ", paused" : ""), t);
   const list = html(panel, "dl");
@@ -55,9 +53,10 @@ function nodePanel(node, t) {
     html(list, "dd", {}, value);
   };
   row("process", state.up === 0 ? (state.boot ? `down, was boot ${state.boot}` : "not started")
+    : state.up < 0 ? `unknown, the recording of boot ${state.boot} has ended`
     : `boot ${state.boot}` + (state.paused ? ", stands still" : "")
       + (state.slow ? ", slow disk" : ""));
-  if (state.up) {
+  if (state.up > 0) {
     row("role", state.role + (state.role === "leader"
       ? (state.quorum ? ", hears a majority" : ", hears no majority") : ""));
     row("term", state.term);
@@ -67,7 +66,7 @@ function nodePanel(node, t) {
     row("connected", others(state, node));
   }
   waysOf(node, t, row);
-  if (state.up) {
+  if (state.up > 0) {
     beliefs(state, node);
     roles(state);
   }
@@ -169,7 +168,7 @@ function messageList(node, t) {
   listed("Last messages", own.slice(-8), (li, m) => {
     html(li, "time", {}, seconds(moment(m)));
     const way = m.to === node ? `← ${nameOf(m.from)}` : `→ ${nameOf(m.to)}`;
-    const lost = m.delivery === -1 ? " (not delivered)" : m.delivery === -2 ? " (under way)" : "";
+    const lost = m.delivery < 0 ? ` (${UNREAD[m.delivery]})` : "";
     html(li, "span", {}, `${way} ${m.kind} ${m.text}${lost}`);
     li.addEventListener("click", () => select(moment(m), node));
   });
