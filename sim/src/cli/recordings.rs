@@ -73,7 +73,8 @@ fn print_summary(imported: &ImportedRecordings, is_complete: bool) {
     say(format!(
         "{count} recording{plural} replayed; every step agrees{until}"
     ));
-    imported.recorded_boots.iter().map(line).for_each(say);
+    let boots = imported.recorded_boots.iter().enumerate();
+    boots.map(line).for_each(say);
     if let Some(unix_ns) = imported.unix_ns {
         let (seconds, millis) = (unix_ns / 1_000_000_000, unix_ns / 1_000_000 % 1_000);
         say(format!(
@@ -88,10 +89,10 @@ fn print_summary(imported: &ImportedRecordings, is_complete: bool) {
     }
 }
 
-fn line(recorded_boot: &RecordedBoot) -> String {
+fn line((index, recorded_boot): (usize, &RecordedBoot)) -> String {
     let place = &recorded_boot.place;
     let accuracy = match (place.earlier_ns, place.later_ns) {
-        (Some(0), Some(0)) => "the other clocks are compared with its".to_string(),
+        (Some(0), Some(0)) if index == 0 => "the other clocks are compared with its".to_string(),
         (Some(earlier), Some(later)) => format!("true within -{} +{}", span(earlier), span(later)),
         (Some(earlier), None) => format!("at most {} earlier, no bound on later", span(earlier)),
         (None, Some(later)) => format!("at most {} later, no bound on earlier", span(later)),

@@ -55,11 +55,10 @@ const MEASURED_MAX: usize = 200;
 type Bounds = Vec<Vec<Option<i128>>>;
 
 pub(super) fn align(boots: &[ReplayedBoot], matches: &Matches) -> Timeline {
-    let bounds = bounds(boots, matches);
     let known = boots.iter().filter_map(|boot| boot.unix_ns).min();
     let wall = |boot: &ReplayedBoot| i128::from(boot.unix_ns.or(known).unwrap_or(0));
     let given: Vec<i128> = boots.iter().map(wall).collect();
-    let (moved, drift) = relax(&given, &bounds);
+    let (bounds, moved, drift) = fit(&given, |slack| bounds(boots, matches, slack));
     let begin =
         |(boot, shift): (&ReplayedBoot, &i128)| shift + i128::from(boot.start.now.as_nanos());
     let zero = boots.iter().zip(&moved).map(begin).min().unwrap_or(0);
@@ -90,23 +89,45 @@ fn clamped(nanos: i128) -> u64 {
     u64::try_from(nanos.max(0)).unwrap_or(u64::MAX)
 }
 
-fn bounds(boots: &[ReplayedBoot], matches: &Matches) -> Bounds {
+/// The bounds if a message may seem to arrive `slack` nanoseconds before it is sent.
+fn bounds(boots: &[ReplayedBoot], matches: &Matches, slack: i128) -> Bounds {
     let mut bounds: Bounds = vec![vec![None; boots.len()]; boots.len()];
-    let mut require = |before: usize, cause: Time, after: usize, effect: Time| {
+    let mut require = |before: usize, cause: Time, after: usize, effect: Time, slack: i128| {
         let least = i128::from(cause.as_nanos()) - i128::from(effect.as_nanos());
-        bounds[before][after] = bounds[before][after].max(Some(least));
+        bounds[before][after] = bounds[before][after].max(Some(least - slack));
     };
     for ((receiver, received), (sender, sent)) in matches {
         let sent = boots[*sender].steps[*sent].now;
         let received = boots[*receiver].steps[*received].now;
-        require(*sender, sent, *receiver, received);
+        require(*sender, sent, *receiver, received, slack);
     }
     for (index, pair) in boots.windows(2).enumerate() {
         if pair[0].peer.node == pair[1].peer.node {
-            require(index, pair[0].end(), index + 1, pair[1].start.now);
+            require(index, pair[0].end(), index + 1, pair[1].start.now, 0);
         }
     }
     bounds
+}
+
+/// Widens the bounds until offsets satisfy them, and returns both with the drift. Drift makes
+/// bounds contradict each other, so that every round of `relax` would move the boots again.
+fn fit(given: &[i128], bounds_with: impl Fn(i128) -> Bounds) -> (Bounds, Vec<i128>, i128) {
+    let mut slack = 0;
+    loop {
+        let (mut bounds, mut drift) = (bounds_with(slack), 0);
+        for (a, b) in (0..given.len()).flat_map(|a| (0..a).map(move |b| (a, b))) {
+            // An offset of "at least 21 and at most 0" has drifted between 0 and 21.
+            if let (Some(there), Some(back)) = (bounds[a][b], bounds[b][a]) {
+                drift = drift.max(there + back);
+                (bounds[a][b], bounds[b][a]) = (Some(there.min(-back)), Some(back.min(-there)));
+            }
+        }
+        match relax(given, &bounds) {
+            (places, 0) => return (bounds, places, drift + 2 * slack),
+            // Three or more boots contradict each other.
+            (_, left) => slack += left.max(slack),
+        }
+    }
 }
 
 /// Raises the offsets as little as needed to satisfy all bounds (Bellman-Ford). Also returns the
@@ -177,6 +198,17 @@ mod tests {
         let paths = longest_paths(&bounds).expect("few");
         assert_eq!((paths[0][1], paths[1][0]), (Some(-10), Some(-20)));
         assert_eq!((paths[0][2], paths[2][0]), (Some(-15), None));
+    }
+
+    #[test]
+    fn drift_does_not_move_exact_clocks() {
+        let pair = |slack: i128| bounds_of(&[(0, 1, -slack), (1, 0, 21 - slack)], 3);
+        let (bounds, places, drift) = fit(&[0; 3], pair);
+        assert_eq!((places, drift), (vec![0; 3], 21));
+        assert_eq!(longest_paths(&bounds).expect("few")[0][1], Some(-21));
+        let ring = |slack: i128| bounds_of(&[(0, 1, 0), (1, 2, 0), (2, 0, 21 - slack)], 3);
+        let (_, places, drift) = fit(&[0; 3], ring);
+        assert!(places == [0; 3] && drift >= 21);
     }
 
     #[test]
