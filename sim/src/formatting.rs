@@ -73,6 +73,7 @@ pub fn trace_event(this: &TraceEvent) -> String {
         What::Crashed { moment } => format!("process crashes ({})", reached(*moment)),
         What::Stopped(why) => format!("process ends ({why})"),
         What::Ended(tail) => format!("recording {}", tail_of(*tail)),
+        What::Paused(span) => format!("process stands still: its next step comes {span} later"),
         What::Resumed => "process goes on after its pause".to_string(),
         What::Healed => "everything heals".to_string(),
         What::Violated(violation) => {

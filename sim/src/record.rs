@@ -30,6 +30,7 @@ use quorate_core::wire::Message;
 pub use self::replayed_nodes::{ReplayedNode, ReplayedNodes};
 use crate::checkers::Violation;
 use crate::plan::{CrashPoint, Fault, ScheduledFault};
+use crate::span::Span;
 use crate::trace::digest;
 
 /// What happened.
@@ -65,6 +66,8 @@ pub enum What {
     },
     /// The recording of a real node's boot ends.
     Ended(Tail),
+    /// A real node takes no step for this long, although a timer comes due.
+    Paused(Span),
     /// A paused process resumes.
     Resumed,
     /// Everything was healed.
@@ -293,7 +296,7 @@ impl Record {
                 node.map(|node| self.ended.insert(node, number));
                 cause
             }
-            What::Stopped(_) | What::Ended(_) => {
+            What::Stopped(_) | What::Ended(_) | What::Paused(_) => {
                 node.map(|node| self.ended.insert(node, number));
                 None
             }

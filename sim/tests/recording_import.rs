@@ -12,6 +12,7 @@ use quorate_core::notice::Notice;
 use quorate_core::raft::{self, Role};
 use quorate_core::recording::{End, Tail, Writer, encode_end, encode_start};
 use quorate_sim::engine::des;
+use quorate_sim::plan::Plan;
 use quorate_sim::record::{Record, Step, What};
 use quorate_sim::recording_import::{self, ImportError, ImportedRecordings};
 use quorate_sim::scenarios;
@@ -70,6 +71,7 @@ fn recorded_boots(record: &Record, skew: impl Fn(NodeId) -> i64) -> BTreeMap<Pee
             }
             What::Ended(_)
             | What::FaultInjected { .. }
+            | What::Paused(_)
             | What::Resumed
             | What::Healed
             | What::Violated(_) => {}
@@ -406,6 +408,7 @@ fn bad_recording_is_reported_with_its_file_and_position() {
             What::Started { .. }
             | What::Ended(_)
             | What::FaultInjected { .. }
+            | What::Paused(_)
             | What::Resumed
             | What::Healed
             | What::Violated(_) => {}
@@ -450,4 +453,20 @@ fn torn_start_in_a_directory_is_skipped_and_a_node_without_recording_is_an_error
         assert!(matches!(only, Err(ImportError::Replay { .. })));
     }
     assert_eq!(replay(&directory, "n9").status.code(), Some(2));
+}
+
+#[test]
+fn late_step_shows_as_a_pause_in_why_and_view() {
+    let plan = Plan::from_text("t", "nodes 3\nat 2s pause n3 for 7s\nend at 12s").expect("a plan");
+    let directory = folder("paused");
+    for (peer, boot) in recorded_boots(&des::record(&plan).1, |_| 0) {
+        std::fs::write(file(&directory, peer), boot.bytes).expect("written");
+    }
+    let imported = recording_import::read(&[directory]).expect("replayed");
+    let evidence = why(&imported.record, NodeId(3), Fact::Dead, Some(0));
+    assert!(evidence.iter().any(|it| it.words.contains("stands still")));
+    let mut events = quorate_sim::view::build_model(&imported.record).events;
+    events.retain(|it| ["pause", "resume"].contains(&it.kind));
+    let found: Vec<_> = events.iter().map(|it| (it.lane, it.kind)).collect();
+    assert_eq!(found, [(3, "pause"), (3, "resume")]);
 }

@@ -82,7 +82,11 @@ impl<'a> ReplayedNodes<'a> {
             What::Crashed { .. } | What::Stopped(_) | What::Ended(_) => {
                 self.running.remove(&node);
             }
-            What::FaultInjected { .. } | What::Resumed | What::Healed | What::Violated(_) => {}
+            What::FaultInjected { .. }
+            | What::Paused(_)
+            | What::Resumed
+            | What::Healed
+            | What::Violated(_) => {}
         }
     }
 }

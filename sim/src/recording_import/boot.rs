@@ -1,6 +1,8 @@
 //! Replays the recording of one boot to its end.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_core::id::Peer;
 use quorate_core::node::Event;
@@ -10,7 +12,11 @@ use quorate_core::time::Time;
 use super::clock::Alignment;
 use super::{ImportError, RecordedBoot};
 use crate::record::Step;
+use crate::span::Span;
 use crate::{formatting, panics};
+
+/// A step this far past the node's deadline shows that the process was paused.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 /// A boot with all its replayed steps.
 #[derive(Clone, Debug)]
@@ -20,6 +26,8 @@ pub(super) struct ReplayedBoot {
     pub(super) start: Start,
     pub(super) unix_ns: Option<u64>,
     pub(super) steps: Vec<Step>,
+    /// The length of each pause, by the index of the step that ends it.
+    pub(super) pauses: BTreeMap<usize, Span>,
     pub(super) tail: Tail,
     panic: Option<String>,
     made_by: String,
@@ -38,7 +46,7 @@ impl ReplayedBoot {
             instead,
         };
         let mut replay = Replay::open(&bytes).map_err(|error| broken(error, None))?;
-        let mut steps = Vec::new();
+        let (mut steps, mut pauses) = (Vec::new(), BTreeMap::new());
         let replayed = panics::catch(|| {
             loop {
                 let deadline = replay.node().deadline();
@@ -57,6 +65,12 @@ impl ReplayedBoot {
                         return Err(broken(error, instead));
                     }
                 }
+                if let ([.., before, step], Some(deadline)) = (&steps[..], deadline)
+                    && step.now.since(deadline.at.max(before.now)) >= PAUSE_MIN
+                {
+                    let length = Span::from_ms((step.now.0 - before.now.0) / 1_000_000);
+                    pauses.insert(steps.len() - 1, length);
+                }
             }
         });
         let panic = match replayed {
@@ -69,6 +83,7 @@ impl ReplayedBoot {
             start: replay.start().clone(),
             unix_ns: replay.unix_ns(),
             steps,
+            pauses,
             tail: replay.tail().unwrap_or(Tail::Cut { torn: 0 }),
             panic,
             made_by: replay.made_by().to_string(),

@@ -1,9 +1,11 @@
 //! Merges the steps of all boots in timeline order, but always puts a send before its receive.
 
+use quorate_core::id::NodeId;
+
 use super::boot::ReplayedBoot;
 use super::clock::Timeline;
 use super::connections::{Connections, Matches};
-use crate::record::{Record, What};
+use crate::record::{MachineCondition, Record, What};
 
 /// Merges the boots into one record.
 pub(super) fn merge(
@@ -99,9 +101,24 @@ impl Merge<'_> {
             return;
         };
         self.taken[index] = Some(number + 1);
+        if this.pauses.contains_key(&number) {
+            self.note_pause(node, What::Resumed);
+        }
         let ends = |link| self.connections[index].get(&link).copied();
         self.record.stepped(self.now_ns, node, step.clone(), &ends);
+        if let Some(length) = this.pauses.get(&(number + 1)) {
+            self.note_pause(node, What::Paused(*length));
+        }
         self.end(index);
+    }
+
+    fn note_pause(&mut self, node: NodeId, what: What) {
+        let condition = MachineCondition {
+            is_paused: matches!(what, What::Paused(_)),
+            is_disk_slow: false,
+        };
+        self.record.noted(self.now_ns, Some(node), what);
+        self.record.machine_condition(self.now_ns, node, condition);
     }
 
     /// Notes the end of a boot that has no further step.

@@ -111,7 +111,7 @@ impl ModelBuilder {
             What::Crashed { .. } | What::Ended(Tail::Cut { .. }) => Some("crash"),
             What::Stopped(_) | What::Ended(Tail::Ended(_)) => Some("stop"),
             What::Resumed => Some("resume"),
-            What::FaultInjected { .. } | What::Healed | What::Violated(_) => None,
+            What::FaultInjected { .. } | What::Paused(_) | What::Healed | What::Violated(_) => None,
         };
         if let Some(kind) = kind {
             let text = formatting::trace_event(this);

@@ -34,7 +34,10 @@ impl Explanation<'_> {
                 && addresses.contains(&Some(*address))
             {
                 failed_dials.insert(node, number);
-            } else if this.is_start() || this.is_end() || matches!(this.what, What::Resumed) {
+            } else if this.is_start()
+                || this.is_end()
+                || matches!(this.what, What::Paused(_) | What::Resumed)
+            {
                 self.add(number, "process");
                 self.add_cause(number, "fault");
             }
@@ -45,6 +48,11 @@ impl Explanation<'_> {
         // A process may seem to end before its last message, because a crash loses the unwritten
         // tail of its recording.
         for node in nodes {
+            if let Some(last) = self.last(since, |it| it.node == Some(node))
+                && let What::Paused(_) = self.record.all[last].what
+            {
+                self.add(last, "process");
+            }
             if let Some(ended) = self.end_of(node, until) {
                 self.add(ended, "process");
                 self.add_cause(ended, "fault");
