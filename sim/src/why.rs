@@ -25,7 +25,7 @@ use serde::Serialize;
 
 use self::evidence_text::to_evidence;
 use crate::formatting;
-use crate::record::{Record, TraceEvent, What};
+use crate::record::{Record, TraceEvent};
 
 /// What is asked about a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -96,7 +96,7 @@ pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec
 /// When the process of a node ended, if the node is down at that moment.
 #[must_use]
 pub fn down_since(record: &Record, node: NodeId, at_ns: u64) -> Option<u64> {
-    let ends = |it: &&TraceEvent| matches!(it.what, What::Crashed { .. } | What::Stopped(_));
+    let ends = |it: &&TraceEvent| it.is_end() && !it.what.is_recorder_stop();
     let mut own = record
         .all
         .iter()

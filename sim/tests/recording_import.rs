@@ -16,7 +16,7 @@ use quorate_sim::plan::Plan;
 use quorate_sim::record::{Record, Step, What};
 use quorate_sim::recording_import::{self, ImportError, ImportedRecordings};
 use quorate_sim::scenarios;
-use quorate_sim::why::{Fact, why};
+use quorate_sim::why::{Fact, down_since, why};
 
 /// The true wall-clock time at the start of the run.
 const UNIX_NS: u64 = 1_700_000_000_000_000_000;
@@ -231,6 +231,7 @@ fn why_names_the_end_of_the_old_leader() {
         .find(|this| matches!(this.what, What::Ended(Tail::Cut { .. })))
         .expect("the leader crashed");
     let old = ended.node.expect("a node");
+    assert_eq!(down_since(&record, old, ended.at_ns + 1), Some(ended.at_ns));
     let new = leader_after(&record, ended.at_ns);
     let evidence = why(&record, new, Fact::Leader, Some(ended.at_ns));
     let assert_evidence = |part: &str, node: NodeId, words: &str| {

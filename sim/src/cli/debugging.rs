@@ -307,9 +307,10 @@ pub(super) fn why(args: &Why, json: bool) -> VerbResult {
     let down = moment.and_then(|at| why::down_since(&record, node, at));
     if let Some(since) = down.filter(|_| !json) {
         let since = Span::from_ms(since / 1_000_000);
-        say(format!(
-            "{node} is down at that moment: its process ended at {since}"
-        ));
+        say(match is_recording_path(&args.what) {
+            true => format!("{node} is down or unrecorded then: its recording ends at {since}"),
+            false => format!("{node} is down at that moment: its process ended at {since}"),
+        });
     }
     if json {
         let ok = !evidence.is_empty();
