@@ -311,6 +311,7 @@ fn replay_view_and_why_accept_recordings() {
     let one = sim(&["replay", &files[0], "--quiet"]);
     assert_eq!(one.status.code(), Some(0), "{one:?}");
     let page = directory.join("page.html").display().to_string();
+    assert_eq!(stderr(&sim(&["view", &files[0], "-o", &page])), "");
     assert_eq!(sim(&["view", &all, "-o", &page]).status.code(), Some(0));
     assert!(
         std::fs::read_to_string(&page)

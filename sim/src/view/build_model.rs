@@ -157,7 +157,6 @@ impl ModelBuilder {
         message: &Message,
     ) {
         let Some(lane_to) = self.lane_of(to) else {
-            self.view_model.messages_omitted += 1;
             return;
         };
         let open = self.in_flight.entry((at, to, digest(message))).or_default();

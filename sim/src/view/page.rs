@@ -102,8 +102,7 @@ impl Caption {
 pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page {
     let (from_us, to_us) = initial_window(caption, view_model, window);
     let kept = select_messages(&view_model.messages, from_us, to_us, MESSAGES_MAX);
-    let cut = (view_model.messages.len() - kept.len()) as u64;
-    let messages_left_out = cut + view_model.messages_omitted;
+    let messages_left_out = (view_model.messages.len() - kept.len()) as u64;
     let kept_events = select_events(&view_model.events, from_us, to_us);
     let events_left_out = view_model.events.len() - kept_events.len();
     let count = |kind| {

@@ -182,10 +182,8 @@ pub struct ViewModel {
     pub events: Vec<Event>,
     /// The link changes, in time order.
     pub cuts: Vec<Cut>,
-    /// The messages, by the time of sending.
+    /// The messages to nodes that have a lane, by the time of sending.
     pub messages: Vec<Sent>,
-    /// How many messages are not in `messages`, because their receiver has no lane.
-    pub messages_omitted: u64,
     /// When the run ended.
     pub end: u64,
 }
