@@ -274,6 +274,12 @@ impl Replay {
 }
 
 pub(super) fn diff(args: &Diff, json: bool) -> VerbResult {
+    let mut inputs = args.b.iter().chain([&args.a]);
+    if inputs
+        .any(|it| scenarios::find(it).is_none() && it != SWARM && is_recording_path(Path::new(it)))
+    {
+        return Err("`diff` takes no recordings; use `replay`, `why` or `view` for them".into());
+    }
     let rows = |what: &str| find(what, args.seed).map(|plan| diff::rows(&des::record(&plan).1));
     let one = rows(&args.a)?;
     let two = match &args.against_trace {
