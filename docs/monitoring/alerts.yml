@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           runbook: docs/operations.md#quoratenodedown
+      - alert: QuorateRestartLoop
+        expr: resets(quorate_communication_bytes_sent_total[10m]) > 3
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has restarted more than three times within ten minutes"
+          runbook: docs/operations.md#quoraterestartloop
       - alert: QuorateNoQuorum
         expr: >
           max by (job) (quorate_raft_is_leader * quorate_raft_has_quorum) == 0
@@ -18,6 +25,13 @@ groups:
         annotations:
           summary: "no node leads with a majority, or none answers: nothing can be decided"
           runbook: docs/operations.md#quoratenoquorum
+      - alert: QuorateTooFewVoters
+        expr: max by (job) (quorate_raft_voters == 2 and quorate_topology_members_live >= 2 and quorate_raft_is_leader == 1)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "only {{ $value }} of three or more live nodes vote: the loss of one ends the quorum"
+          runbook: docs/operations.md#quoratetoofewvoters
       - alert: QuorateMemberDead
         expr: max by (job) (quorate_topology_members{state="dead"}) > 0 or max by (job) (quorate_raft_voters_unknown) > 0
         for: 5m
@@ -61,12 +75,19 @@ groups:
           summary: "no live node holds the role {{ $labels.role }}"
           runbook: docs/operations.md#quoraterolewithoutholder
       - alert: QuorateRoleUnstable
-        expr: max by (job, role) (changes(quorate_failover_role_holder[10m]) and on (job, instance) quorate_raft_is_leader == 1) > 6
+        expr: max by (job, role) (changes(quorate_failover_role_holder[10m]) and on (job, instance) max_over_time(quorate_raft_is_leader[2m]) == 1) > 6
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "the holder of the role {{ $labels.role }} has changed {{ $value }} times within ten minutes"
           runbook: docs/operations.md#quorateroleunstable
+      - alert: QuorateStateFailed
+        expr: quorate_health_states_failed > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "a replicated state at {{ $labels.instance }} has halted, hangs or is missing"
+          runbook: docs/operations.md#quoratestatefailed
       - alert: QuorateApplyLag
         expr: quorate_raft_commit_index - quorate_raft_applied_index > 10000
         for: 1m

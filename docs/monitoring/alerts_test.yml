@@ -117,3 +117,32 @@ tests:
       - expr: 'count by (role) (ALERTS{alertname="QuorateRoleUnstable", alertstate="firing"})'
         eval_time: 15m
         exp_samples: [{ value: 1, labels: '{role="moving"}' }]
+  - name: the leader crashes again and again, and n2 restarts once
+    interval: 1m
+    input_series:
+      - { series: 'quorate_raft_is_leader{job="quorate", instance="n1"}', values: "1 0 1 0 1 0 1 0 1 0 1" }
+      - { series: 'quorate_failover_role_holder{job="quorate", instance="n1", role="primary"}', values: "1 0 1 0 1 0 1 0 1 0 1" }
+      - { series: 'quorate_communication_bytes_sent_total{job="quorate", instance="n1"}', values: "9 1 9 1 9 1 9 1 9 1 9" }
+      - { series: 'quorate_communication_bytes_sent_total{job="quorate", instance="n2"}', values: "1+1x5 1+1x5" }
+    promql_expr_test:
+      - expr: 'count by (role) (ALERTS{alertname="QuorateRoleUnstable", alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{ value: 1, labels: '{role="primary"}' }]
+      - expr: 'count by (instance) (ALERTS{alertname="QuorateRestartLoop", alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{ value: 1, labels: '{instance="n1"}' }]
+  - name: a state has halted, and a vote is missing
+    interval: 1m
+    input_series:
+      - { series: 'quorate_health_states_failed{job="quorate", instance="n1"}', values: "0x10" }
+      - { series: 'quorate_health_states_failed{job="quorate", instance="n2"}', values: "1x10" }
+      - { series: 'quorate_raft_is_leader{job="quorate", instance="n1"}', values: "1x10" }
+      - { series: 'quorate_raft_voters{job="quorate", instance="n1"}', values: "2x10" }
+      - { series: 'quorate_topology_members_live{job="quorate", instance="n1"}', values: "2x10" }
+    promql_expr_test:
+      - expr: 'count by (instance) (ALERTS{alertname="QuorateStateFailed", alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{ value: 1, labels: '{instance="n2"}' }]
+      - expr: 'count by (job) (ALERTS{alertname="QuorateTooFewVoters", alertstate="firing"})'
+        eval_time: 10m
+        exp_samples: [{ value: 1, labels: '{job="quorate"}' }]

@@ -11,6 +11,7 @@ use quorate_core::metrics::Metrics as NodeMetrics;
 use quorate_core::transport::Priority;
 
 use crate::node_context::NodeContext;
+use crate::replicated::slot::BATCH_HUNG;
 use crate::router::RoutingMetrics;
 use crate::runtime::Runtime;
 
@@ -45,6 +46,8 @@ metrics! {
         failed_checks: Counter in Health,
         /// Times the event loop was late enough to cause an election, had this node been leader.
         event_loop_stalls: Counter in Health,
+        /// Replicated states that keep this node from being ready: halted, missing or hung.
+        states_failed: Gauge in Health,
         /// 1 while this boot is being recorded; 0 without a recorder or after the recording ends.
         recording: Gauge in Health,
         /// Sessions that this node took over from a node that was gone or handed them over.
@@ -94,6 +97,7 @@ impl Metrics {
         };
         let (now, transactions) = (context.runtime.now(), context.services.transactions());
         sum.sessions_migrated = context.services.sessions_migrated.load(Ordering::Relaxed);
+        sum.states_failed = context.machines.problems(now, BATCH_HUNG).len() as u64;
         sum.transactions_committed = transactions.stats.committed;
         sum.transactions_aborted = transactions.stats.aborted;
         sum.transactions_recovered = transactions.stats.recovered;

@@ -223,7 +223,7 @@ metrics! {
     pub struct Stats {
         /// Commands that this node proposed.
         commands_proposed: Counter in Control,
-        /// Times a command was forwarded to a leader.
+        /// Times a command was forwarded to a leader, which may be this node.
         commands_forwarded: Counter in Control,
         /// Commands whose outcome stayed unknown.
         commands_unanswered: Counter in Control,

@@ -239,7 +239,7 @@ metrics! {
         entries_rejected: Counter in Raft,
         /// Linearizable reads answered under the leader's lease.
         reads_by_lease: Counter in Raft,
-        /// Linearizable reads that asked the leader.
+        /// Linearizable reads, and renewals of role leases, that asked another node as the leader.
         reads_by_leader: Counter in Raft,
         /// Snapshots taken.
         snapshots_taken: Counter in Raft,

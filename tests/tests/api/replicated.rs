@@ -282,6 +282,7 @@ async fn panic_halts_one_state_and_not_the_node() {
         matches!(event, ClusterEvent::StateHalted { .. }).then_some(())
     });
     halted.await;
+    assert_eq!(manager.get_all_metrics().states_failed, 1);
     assert_eq!(apply(&other, create("a")).await, Ok(Ok(1)));
 }
 
