@@ -100,6 +100,7 @@ impl HealthCheckResult {
         problems.extend(problem_of_boot(status.me, members));
         problems.extend(problems_of_voters(status, quorum, members));
         problems.extend(problem_of_roles(view));
+        problems.extend(problem_of_pause(view));
         problems.extend(view.crowded_zone.as_ref().map(|zone| {
             format!(
                 "the loss of the zone {zone} would end the quorum. Its votes move to other zones \
@@ -223,7 +224,8 @@ fn problems_of_voters(status: &Status, quorum: &Quorum, members: &[Member]) -> V
     if !quorum.has_leader && quorum.shortfalls.is_empty() {
         problems.push(format!(
             "no leader is known, though a majority of the voters {voters} lives: an election \
-             takes less than a second; if this lasts, look whether they reach each other"
+             takes less than a second; if this lasts, look whether they reach each other, and \
+             whether the status of one says that it has lost its log"
         ));
     }
     let is_known = |voter: &NodeId| members.iter().any(|member| member.node == *voter);
@@ -235,6 +237,18 @@ fn problems_of_voters(status: &Status, quorum: &Quorum, members: &[Member]) -> V
         )
     }));
     problems
+}
+
+/// A rebuilt node gives up its vote even during a pause, and gets it back only afterwards.
+fn problem_of_pause(view: &PublishedView) -> Option<String> {
+    let voters = view.status.voters.now().len();
+    let live = view.members.iter().filter(|it| it.state.is_live());
+    (view.pause.is_some() && voters == 2 && live.count() > voters).then(|| {
+        format!(
+            "only {voters} nodes vote, and none is added while placement is paused: end the \
+             pause, or add a voter, before you stop one"
+        )
+    })
 }
 
 fn problem_of_roles(view: &PublishedView) -> Option<String> {
@@ -334,6 +348,18 @@ mod tests {
     /// What n1 says of such a cluster.
     fn health(voters: &[u64], states: &[State], missing: &[Shortfall]) -> HealthCheckResult {
         HealthCheckResult::of(&view(voters, states, missing), None, &[])
+    }
+
+    #[test]
+    fn vote_that_a_pause_holds_back_is_a_problem() {
+        for (voters, pause, count) in [(2, Some(7), 1), (2, None, 0), (3, Some(7), 0)] {
+            let mut view = view(&[1, 2, 3][..voters], &[State::Alive; 3], &[]);
+            view.pause = pause.map(quorate_core::id::LogIndex);
+            assert_eq!(
+                HealthCheckResult::of(&view, None, &[]).problems.len(),
+                count
+            );
+        }
     }
 
     #[test]
