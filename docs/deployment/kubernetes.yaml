@@ -8,6 +8,8 @@ data:
     voters = [1, 2, 3]
     [discovery]
     seeds = ["db:7000"]
+    # If all pods get new addresses, the first answer may still have the old ones.
+    refresh = "2s"
     [http]
     listen = "0.0.0.0:7080"
 ---
