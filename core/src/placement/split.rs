@@ -99,10 +99,7 @@ pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now
     // A side that wins by count may not have noticed all its losses, so it waits for ten probes.
     let wait = STABLE_AFTER.max(view.probe_interval * 10 * u32::from(wins));
     let stable_for = now.since(view.changed);
-    // The quiet after the last change does not count against a winner: the verdicts of one clean
-    // partition take several seconds.
-    let last = if wins { view.changed } else { now };
-    if stable_for < STABLE_AFTER && last.since(view.unstable) >= wait * 7 / 4 {
+    if stable_for < STABLE_AFTER && now.since(view.unstable) >= wait * 7 / 4 {
         return Verdict::Stop;
     }
     match wins {
@@ -132,6 +129,8 @@ pub(super) struct Advisor {
     reachable: BTreeSet<NodeId>,
     /// Lost members that do not count as newly lost (I2).
     long_lost: BTreeSet<NodeId>,
+    /// A member has joined or returned since `View::unstable`.
+    has_gained: bool,
     /// This node had a quorum at the last poll.
     had_quorum: bool,
     /// The last advice was to stop.
@@ -162,6 +161,17 @@ impl Advisor {
 
     fn new_losses(&self) -> impl Iterator<Item = &NodeId> {
         self.lost().filter(|it| !self.long_lost.contains(it))
+    }
+
+    /// Whether the changes were only losses, have ended in time, and leave this node connected with
+    /// a side that wins. The verdicts of one clean partition take several seconds, and the quiet
+    /// after them must not stop its winner.
+    fn is_clear_winner(&self, cluster: &Cluster<'_>) -> bool {
+        let is_connected = |it: &NodeId| *it == cluster.me.node || cluster.is_direct(*it);
+        let connected = self.reachable.iter().copied().filter(is_connected);
+        !self.has_gained
+            && self.view.changed.since(self.view.unstable) < STABLE_AFTER * 7 / 4
+            && wins_by_count(&self.view, &connected.collect(), self.strategy)
     }
 
     pub(super) fn review(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
@@ -219,6 +229,7 @@ impl Advisor {
         }
         let has_changed = all.symmetric_difference(&self.view.members).any(matters)
             || reachable.symmetric_difference(&self.reachable).any(matters);
+        self.has_gained |= !reachable.is_subset(&self.reachable);
         let had_new_losses = self.new_losses().any(matters);
         self.long_lost
             .retain(|it| all.contains(it) && !reachable.contains(it));
@@ -232,7 +243,7 @@ impl Advisor {
                     .extend(lost.filter(|it| cluster.membership.is_hearsay(**it)));
             }
             if !had_new_losses || !self.new_losses().any(matters) {
-                self.view.unstable = now;
+                (self.view.unstable, self.has_gained) = (now, false);
             }
             self.view.changed = now;
         }
@@ -244,6 +255,9 @@ impl Advisor {
         self.view.has_quorum = cluster.has_quorum || had_quorum;
         self.poll.set(now + POLL);
         let verdict = decide(&self.view, &self.reachable, self.strategy, now);
+        if verdict == Verdict::Stop && self.is_clear_winner(cluster) {
+            return;
+        }
         if verdict != Verdict::Wait && self.is_stopped != (verdict == Verdict::Stop) {
             self.is_stopped = !self.is_stopped;
             out.push(Output::Notify(Notice::Advice {
@@ -341,12 +355,7 @@ mod tests {
         assert_eq!(decide(&view, 10), Verdict::GoOn);
         view.changed = at(12);
         assert_eq!(decide(&view, 17), Verdict::Wait);
-        assert_eq!(decide(&view, 21), Verdict::Wait, "changes for only 12 s");
-        let alone = super::decide(&view, &set(&[1]), Strategy::KeepMajority, at(18));
-        assert_eq!(alone, Verdict::Stop, "a loser does not wait for that");
-        view.changed = at(18);
         assert_eq!(decide(&view, 18), Verdict::Stop, "changes for too long");
-        view.changed = at(12);
         view.probe_interval = Duration::from_secs(5);
         assert_eq!(decide(&view, 61), Verdict::Wait, "verdicts come slowly");
         assert_eq!(decide(&view, 62), Verdict::GoOn);
@@ -354,7 +363,7 @@ mod tests {
         assert_eq!(alone, Verdict::Stop, "further verdicts cannot help it");
         view.changed = at(70);
         assert_eq!(decide(&view, 90), Verdict::Wait, "the changes have ended");
-        view.changed = at(88);
+        view.changed = at(85);
         assert_eq!(decide(&view, 90), Verdict::Stop);
     }
 }

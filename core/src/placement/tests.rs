@@ -1692,9 +1692,17 @@ fn changes_without_end_stop_every_node_but_those_backed_by_the_log() {
     let outages = [(5, 5..100), (4, 12..19), (3, 26..33)];
     let advice =
         |strategy, has_quorum| seconds_of_advice(strategy, &outages, false, |_| has_quorum);
-    assert_eq!(advice(Strategy::KeepMajority, true), [26, 43]);
+    assert_eq!(advice(Strategy::KeepMajority, true), [23, 43]);
     assert_eq!(advice(Strategy::LogBacked, false), [23]);
     assert_eq!(advice(Strategy::LogBacked, true), [0; 0]);
+}
+
+#[test]
+fn losses_in_a_row_spare_only_a_node_that_is_connected_with_a_majority() {
+    let advice = |outages| seconds_of_advice(Strategy::KeepMajority, outages, false, |_| true);
+    assert_eq!(advice(&[(6, 5..100), (5, 14..100)]), [0; 0]);
+    // n6 seems alive, but has no connection.
+    assert_eq!(advice(&[(5, 5..100), (4, 5..100), (3, 14..100)]), [23, 24]);
 }
 
 #[test]
