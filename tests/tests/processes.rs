@@ -1,6 +1,6 @@
 //! Two processes exchange messages over a connection that breaks in the middle of them.
 //!
-//! With the feature `mutants`, the same exchange runs with mutants of the connection machine.
+//! The same exchange must fail with mutants of the connection machine.
 //! The simulator catches these mutants too, which shows that it runs the machine that hosts run.
 //!
 //! A mutant is active in one thread, so each process runs its node on a single thread.
@@ -11,7 +11,6 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-#[cfg(feature = "mutants")]
 use quorate_core::mutant::{Mutant, activate};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{MessagePriority, NodeId};
@@ -37,26 +36,21 @@ async fn messages_arrive_once_and_in_order_across_a_broken_connection() {
     }
 }
 
-#[cfg(feature = "mutants")]
-mod mutants {
-    use super::*;
+async fn assert_caught(mutant: Mutant) {
+    activate(Some(mutant));
+    let name = mutant.name();
+    let failure = exchange(Some(name)).await.expect_err(name);
+    println!("{name}: {failure}");
+}
 
-    async fn assert_caught(mutant: Mutant) {
-        activate(Some(mutant));
-        let name = mutant.name();
-        let failure = exchange(Some(name)).await.expect_err(name);
-        println!("{name}: {failure}");
-    }
+#[tokio::test]
+async fn duplicate_delivery_is_caught() {
+    assert_caught(Mutant::DeliversTwice).await;
+}
 
-    #[tokio::test]
-    async fn duplicate_delivery_is_caught() {
-        assert_caught(Mutant::DeliversTwice).await;
-    }
-
-    #[tokio::test]
-    async fn missing_retransmission_is_caught() {
-        assert_caught(Mutant::ForgetsOnReconnect).await;
-    }
+#[tokio::test]
+async fn missing_retransmission_is_caught() {
+    assert_caught(Mutant::ForgetsOnReconnect).await;
 }
 
 /// Sends numbered messages to another process, and compares them with what that process reports.
@@ -84,7 +78,6 @@ async fn exchange(mutant: Option<&str>) -> Result<(), String> {
 
 /// Reports its address, and then the number of each message. The sender kills this process.
 async fn receive(home: &Path) {
-    #[cfg(feature = "mutants")]
     activate(env::var(MUTANT).ok().and_then(|name| Mutant::find(&name)));
     let node = ClusterNetworkManager::builder(SocketAddr::from(([127, 0, 0, 1], 0)));
     let node = node.home(home).voters([NodeId(1)]);
