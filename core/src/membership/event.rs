@@ -1,10 +1,16 @@
-//! What membership reports to the rest of the node: member events and diagnostics.
+//! What membership reports to the rest of the node: each change of the member list as an event,
+//! bursts of changes as one view, and diagnostics.
 
+use alloc::vec::Vec;
+use core::mem;
 use core::net::SocketAddr;
 
-use super::Member;
-use super::message::{Evidence, Reason};
+use super::message::{Evidence, Reason, State};
+use super::table::Known;
+use super::{Member, Membership, Output};
 use crate::id::{Incarnation, NodeId, Peer};
+use crate::id_map::IdMap;
+use crate::time::{Deadline, Time, Wake};
 
 /// A change of the member list. Events about one node alternate: `Left` or `Died` of the old boot
 /// always precedes `Joined` of the new one.
@@ -105,4 +111,171 @@ pub enum PeerFault {
     IncarnationLeap,
     /// A comparison of tables with other parts than ours.
     MalformedSync,
+}
+
+/// The longest that a change waits for others to settle, in probe periods.
+const HELD_PERIODS_MAX: u32 = 10;
+/// From this many deaths on, a view expects more.
+const BURST_DEATHS: u32 = 4;
+
+/// The net change of the member list since the last view.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct View {
+    /// Counts the views of this boot, from 1.
+    pub number: u64,
+    /// Live members now, this node included.
+    pub size: u64,
+    /// Stands for who they are: nodes with equal fingerprints have equal live members.
+    pub fingerprint: u64,
+    /// Boots that are members now and were not.
+    pub joined: Vec<Member>,
+    /// Boots that were members and have left, or were replaced by another boot.
+    pub left: Vec<Peer>,
+    /// Boots that were members and are declared dead.
+    pub died: Vec<Peer>,
+}
+
+/// What a node was in the last view; what it is now, the table knows. Small, because every member
+/// is a change for a node that joins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Change {
+    /// Its boot that was a member.
+    was: Option<u64>,
+    has_died: bool,
+}
+
+/// The changes since the last view.
+///
+/// Stable views: bursts of changes reported as one (the idea of Rapid's cut detection, §4 of its
+/// paper, on top of SWIM's suspicions).
+///
+/// Every change is reported as an event at once. In addition, a *view* sums up the changes since
+/// the last one. It waits until nothing has changed for one probe period and nobody is suspected,
+/// because where one suspicion has become a death and others still run, more deaths are to come. So
+/// the view of a single crash follows one probe period after the death, and ten simultaneous
+/// crashes share one view. After several deaths it waits for two periods, because the probes find
+/// the last of many crashes late.
+///
+/// Invariants: V1 the views of a node, added up, are its live members at the moment of the last
+/// one. V2 numbers rise by one, and no view is empty. V3 no change waits longer than
+/// [`HELD_PERIODS_MAX`] probe periods, whatever flaps meanwhile. V4 a burst costs memory in
+/// proportion to itself.
+///
+/// Deliberately absent: agreement. A number counts the views of one node. What two nodes can
+/// compare is the fingerprint: equal ones stand for equal live members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Views {
+    number: u64,
+    changes: IdMap<NodeId, Change>,
+    /// When the first and the last of them happened.
+    span: Option<(Time, Time)>,
+    /// How many of them are deaths.
+    deaths: u32,
+}
+
+impl Views {
+    /// Records an event.
+    pub(super) fn note(&mut self, now: Time, event: &MemberEvent) {
+        let peer = event.peer();
+        let (was, has_died) = match event {
+            MemberEvent::Joined(_) => (None, false),
+            MemberEvent::Died { .. } => (Some(peer.boot), true),
+            MemberEvent::Left { .. } => (Some(peer.boot), false),
+            MemberEvent::Moved { .. }
+            | MemberEvent::Suspected { .. }
+            | MemberEvent::Refuted { .. } => return,
+        };
+        self.span = Some((self.span.map_or(now, |(first, _)| first), now));
+        self.deaths = self.deaths.saturating_add(u32::from(has_died));
+        let change = Change { was, has_died };
+        let first = self.changes.get_or_insert_with(peer.node, || change);
+        first.has_died |= has_died && first.was == was;
+    }
+}
+
+impl Membership {
+    /// Reports the events that lead to `new`, except a suspicion of it. `old` is the member that
+    /// was live before.
+    pub(super) fn announce_change(
+        &mut self,
+        now: Time,
+        old: Option<Known>,
+        new: &Member,
+        evidence: &Evidence,
+    ) {
+        let (peer, address) = (new.peer(), new.address);
+        match old {
+            Some(old) if old.peer() == peer && new.state.is_live() => {
+                if old.state == State::Suspect {
+                    self.announce(now, MemberEvent::Refuted { peer });
+                }
+                let was = self
+                    .table
+                    .member(new.node)
+                    .map(|it| (it.zone, it.is_witness));
+                if old.address != address || was != Some((new.zone.clone(), new.is_witness)) {
+                    self.announce(now, MemberEvent::Moved { peer, address });
+                }
+                return;
+            }
+            Some(old) if old.peer() == peer && new.state == State::Dead => {
+                let evidence = evidence.clone();
+                self.announce(now, MemberEvent::Died { peer, evidence });
+            }
+            Some(old) => self.announce(now, MemberEvent::Left { peer: old.peer() }),
+            None => {}
+        }
+        if new.state.is_live() {
+            let mut joined = new.clone();
+            joined.state = State::Alive;
+            self.announce(now, MemberEvent::Joined(joined));
+        }
+    }
+
+    pub(super) fn announce(&mut self, now: Time, event: MemberEvent) {
+        self.views.note(now, &event);
+        self.stats.topology_changes += 1;
+        self.out.push(Output::MemberEvent(event));
+    }
+
+    /// Emits a view when it is due, unless the changes cancel each other out.
+    pub(super) fn poll_views(&mut self, now: Time) {
+        if self.view_deadline().is_none_or(|due| due.at > now) {
+            return;
+        }
+        let mut view = View::default();
+        (self.views.span, self.views.deaths) = (None, 0);
+        for (node, &Change { was, has_died }) in mem::take(&mut self.views.changes).iter() {
+            let was = was.map(|boot| Peer { node, boot });
+            let live = self.table.member(node).filter(|it| it.state.is_live());
+            if live.as_ref().map(Member::peer) != was {
+                match has_died {
+                    true => view.died.extend(was),
+                    false => view.left.extend(was),
+                }
+                view.joined.extend(live);
+            }
+        }
+        if view == View::default() {
+            return;
+        }
+        self.views.number += 1;
+        view.number = self.views.number;
+        view.size = self.table.size();
+        view.fingerprint = self.table.merkle_tree().root();
+        self.out.push(Output::View(view));
+    }
+
+    /// When the next view is due, if nothing more happens: once the changes have settled, and early
+    /// enough for the oldest.
+    pub(super) fn view_deadline(&self) -> Option<Deadline> {
+        let ((first, last), period) = (self.views.span?, self.config.probe_interval);
+        let mut at = first + period.saturating_mul(HELD_PERIODS_MAX);
+        if self.suspicions.is_empty() {
+            let is_burst = self.views.deaths >= BURST_DEATHS;
+            at = at.min(last + period * if is_burst { 2 } else { 1 });
+        }
+        let why = Wake::View;
+        Some(Deadline { at, why })
+    }
 }

@@ -4,7 +4,7 @@
 //! < suspect < dead < left), so replayed and reordered updates are harmless and all tables
 //! converge. I2 the events about one node alternate: `Joined`, then `Left` or `Died`, then `Joined`
 //! again; `Suspected` and `Refuted` alternate between them. I3 nobody but this node raises its own
-//! incarnation, and it does so above every accusation.
+//! incarnation, and it does so above every accusation (`refutation`).
 //!
 //! A suspicion counts only once a second member has confirmed it. An example: node 5 of five is cut
 //! off for a minute. It gets no answer, neither from members nor from relays, and so it declares
@@ -33,20 +33,15 @@
 
 use alloc::vec::Vec;
 
-use super::health::WRONGLY_ACCUSED;
 use super::message::{Evidence, State, Update};
+use super::probe::WRONGLY_ACCUSED;
 use super::table::Known;
-use super::{Member, MemberEvent, Membership, Notice, Output, PeerFault};
+use super::{Member, MemberEvent, Membership, PeerFault};
 use crate::id::{CLOCK_BOOT_MAX, Incarnation, NodeId};
 use crate::time::Time;
 
 /// Members that must confirm a failure independently before a third one believes it.
 const CONFIRMATIONS_NEEDED: usize = 2;
-
-/// At most this many members must report to a node that it has run in a later boot.
-const LATER_BOOT_REPORTS_MAX: usize = 5;
-/// They must do so within this many probe periods.
-const LATER_BOOT_PERIODS: u32 = 60;
 
 /// This many process starts, or refutations, may have passed unseen at any time.
 const LEAP_USUAL: u64 = 16;
@@ -191,7 +186,7 @@ impl Membership {
     /// Whether the incarnation of an update is plausible, given the last known one. Without this
     /// bound one lie could set the highest incarnation, which the victim cannot refute. A node may
     /// report any incarnation of itself below `BOOT_MAX`, since it may have refuted lies.
-    fn is_plausible_incarnation(
+    pub(super) fn is_plausible_incarnation(
         &mut self,
         now: Time,
         from: NodeId,
@@ -361,50 +356,6 @@ impl Membership {
         }
     }
 
-    /// Reports the events that lead to `new`, except a suspicion of it. `old` is the member that
-    /// was live before.
-    fn announce_change(
-        &mut self,
-        now: Time,
-        old: Option<Known>,
-        new: &Member,
-        evidence: &Evidence,
-    ) {
-        let (peer, address) = (new.peer(), new.address);
-        match old {
-            Some(old) if old.peer() == peer && new.state.is_live() => {
-                if old.state == State::Suspect {
-                    self.announce(now, MemberEvent::Refuted { peer });
-                }
-                let was = self
-                    .table
-                    .member(new.node)
-                    .map(|it| (it.zone, it.is_witness));
-                if old.address != address || was != Some((new.zone.clone(), new.is_witness)) {
-                    self.announce(now, MemberEvent::Moved { peer, address });
-                }
-                return;
-            }
-            Some(old) if old.peer() == peer && new.state == State::Dead => {
-                let evidence = evidence.clone();
-                self.announce(now, MemberEvent::Died { peer, evidence });
-            }
-            Some(old) => self.announce(now, MemberEvent::Left { peer: old.peer() }),
-            None => {}
-        }
-        if new.state.is_live() {
-            let mut joined = new.clone();
-            joined.state = State::Alive;
-            self.announce(now, MemberEvent::Joined(joined));
-        }
-    }
-
-    fn announce(&mut self, now: Time, event: MemberEvent) {
-        self.views.note(now, &event);
-        self.stats.topology_changes += 1;
-        self.out.push(Output::MemberEvent(event));
-    }
-
     /// New confirmations of a known suspicion are disseminated, too.
     fn confirm(&mut self, node: NodeId, evidence: Option<Evidence>) {
         let mut is_new = false;
@@ -415,119 +366,6 @@ impl Membership {
             self.table.set_evidence(node, known.clone());
             self.queue.push(node);
         }
-    }
-
-    /// An update about this node. True when its sender needs a correction.
-    fn on_update_about_me(&mut self, now: Time, from: NodeId, update: &Update) -> bool {
-        if !self.is_plausible_incarnation(now, from, update, self.table.known(update.node)) {
-            self.report(from, PeerFault::IncarnationLeap);
-            return update.incarnation > self.me.incarnation;
-        }
-        let is_later_boot = update.incarnation.boot() > self.me.incarnation.boot();
-        let last_report = self.later_boot_reports.get(&from).filter(|_| is_later_boot);
-        if last_report.is_some_and(|at| now.since(*at) < self.config.probe_timeout) {
-            // The sender repeats its belief in reply to each correction.
-            return false;
-        }
-        if is_later_boot && !self.has_forgotten_boot(now, from) {
-            return true;
-        }
-        if update.state == State::Alive {
-            // An incarnation that this node has forgotten: without a higher one its updates
-            // would be ignored.
-            if update.incarnation > self.me.incarnation {
-                self.refute(update);
-            }
-            return false;
-        }
-        if update.state == State::Dead && mutant!(BelievesOwnDeath) {
-            self.set_own_state(State::Dead);
-        } else if update.incarnation >= self.me.incarnation {
-            self.on_accused(now, from, update);
-        }
-        // While flap damping lasts there is nothing to correct.
-        !self.flap_damping.is_waiting()
-    }
-
-    /// Records that `from` reports a later boot of this node. Returns true once most members, or
-    /// [`LATER_BOOT_REPORTS_MAX`] in a large cluster, have reported one. This node then takes a
-    /// higher boot, which ends its present one for all others. A member that is gone no longer
-    /// counts. An unknown one does, because a node with an empty disk knows nobody at first.
-    fn has_forgotten_boot(&mut self, now: Time, from: NodeId) -> bool {
-        let span = self.config.probe_interval * LATER_BOOT_PERIODS;
-        self.later_boot_reports.insert(from, now);
-        self.later_boot_reports.retain(|sender, at| {
-            let is_live = self.table.state(*sender).is_none_or(State::is_live);
-            is_live && !self.removed.contains(sender) && now.since(*at) < span
-        });
-        let needed = (self.table.live().len() / 2 + 1).min(LATER_BOOT_REPORTS_MAX);
-        let is_confirmed = self.later_boot_reports.len() >= needed;
-        if is_confirmed {
-            self.later_boot_reports.clear();
-        }
-        is_confirmed
-    }
-
-    /// A suspicion or death of this boot. The node refutes it at once, unless flap damping makes it
-    /// wait.
-    fn on_accused(&mut self, now: Time, from: NodeId, accusation: &Update) {
-        let (damping, period) = (&mut self.flap_damping, self.config.probe_interval);
-        let waited = damping.is_waiting();
-        let may_refute = match accusation.state == State::Dead {
-            true => damping.on_death(now, period, from, accusation.incarnation),
-            false => !waited,
-        };
-        if may_refute {
-            self.refute(accusation);
-        } else if !waited {
-            let accuser = accusation.evidence.as_ref().map(|it| it.accuser);
-            self.note(Notice::FlapDamped { accuser });
-        }
-    }
-
-    /// Flap damping is over: the node refutes its death.
-    pub(super) fn on_flap_damping_timer(&mut self, now: Time) {
-        if let Some(accusation) = self.flap_damping.fire(now, self.config.probe_interval) {
-            self.become_alive_above(accusation);
-        }
-    }
-
-    pub(super) fn on_cancel_flap_damping(&mut self) {
-        if let Some(accusation) = self.flap_damping.cancel() {
-            self.stats.refutation_count += 1;
-            self.become_alive_above(accusation);
-        }
-    }
-
-    fn refute(&mut self, accusation: &Update) {
-        self.stats.refutation_count += 1;
-        self.health.worsen(1);
-        self.become_alive_above(accusation.incarnation);
-        self.note(Notice::Refuting {
-            accuser: accusation.evidence.as_ref().map(|it| it.accuser),
-            incarnation: self.me.incarnation,
-        });
-    }
-
-    /// Takes an incarnation above `accusation` and disseminates it.
-    pub(super) fn become_alive_above(&mut self, accusation: Incarnation) {
-        if !mutant!(RefutesWithoutRising) {
-            let boot = self.me.incarnation.max(accusation).boot();
-            let above = self.me.incarnation.above(accusation);
-            // The next boot would be another process to all members.
-            self.me.incarnation = match above.boot() == boot {
-                true => above,
-                false => Incarnation::of_boot(boot),
-            };
-        }
-        self.set_own_state(State::Alive);
-        self.queue.push(self.me.node);
-    }
-
-    /// Writes this node's own entry.
-    pub(super) fn set_own_state(&mut self, state: State) {
-        self.me.state = state;
-        self.table.set(self.me.clone(), None);
     }
 }
 

@@ -18,27 +18,26 @@
 //! for a full exchange. I4 every collection a peer can grow is bounded. I5 any partition re-merges,
 //! however long it lasted. Each file states its own share of these.
 //!
+//! Layout: `probe` (direct and indirect; local health), `suspicion` (its timeout), `merge` (updates
+//! about others) and `refutation` (updates about this node), `admission` (which nodes may be
+//! members), `broadcast` (piggyback and gossip), `sync` (anti-entropy), `lifecycle` (join, leave,
+//! rejoin); `table` with `probe_order` (the member list), `message`, `event`.
+//!
 //! Deliberately absent: user broadcasts and metadata, which `gossip` carries, and signed updates
 //! (connections are authenticated; one member alone cannot declare another dead).
 
 mod admission;
 mod broadcast;
-mod config;
 mod event;
-mod flap_damping;
-mod health;
-mod hearsay;
-mod indirect_probe;
 mod lifecycle;
 mod merge;
 mod message;
 mod probe;
 mod probe_order;
-mod rejoin;
+mod refutation;
 mod suspicion;
 mod sync;
 mod table;
-mod views;
 
 #[cfg(test)]
 pub(crate) mod testing;
@@ -52,38 +51,93 @@ use core::net::SocketAddr;
 use core::time::Duration;
 
 pub use crate::fingerprint::PARTS;
-pub use config::{Config, Lifeguard};
-pub use event::{MemberEvent, Notice, PeerFault};
+pub use event::{MemberEvent, Notice, PeerFault, View};
+pub use lifecycle::DISCOVERED_MAX;
 pub use message::{
     Ack, CONFIRMATIONS_MAX, Evidence, Gossip, Join, JoinRejected, JoinReply, Message, Nack, Ping,
     PingReq, Reason, State, Sync, SyncReply, UPDATES_MAX, Update,
 };
 use serde::{Deserialize, Serialize};
 
-use flap_damping::FlapDamping;
-use health::LocalHealth;
-use hearsay::Hearsay;
-use indirect_probe::Relays;
-use lifecycle::Lifecycle;
-use probe::Prober;
-pub use rejoin::DISCOVERED_MAX;
-use rejoin::{ConnectedPeers, Rejoin};
+use admission::Hearsay;
+use event::Views;
+use lifecycle::{ConnectedPeers, Lifecycle, Rejoin};
+use probe::{LocalHealth, Prober, Relays};
+use refutation::FlapDamping;
 use suspicion::Suspicions;
 use sync::Comparison;
 use table::Table;
-pub use views::View;
-use views::Views;
 
 use crate::id::{Incarnation, NodeId, Peer, Zone};
 use crate::level::{Incompatible, Level, LevelRange};
 use crate::metric::metrics;
 use crate::retransmit::RetransmitQueue;
 use crate::seed::Random;
+use crate::settings::{ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
 
 /// The most members one node knows, dead and left ones included. Bounds what peers can make it
 /// remember.
 pub const MEMBERS_MAX: usize = 16_384;
+
+settings! {
+    /// Settings of the failure detector.
+    pub struct Config in "membership" {
+        /// Time between two probes of this node. Shorter detects sooner and costs two messages per
+        /// period.
+        probe_interval: Duration = secs(1), wan secs(5); ms(10) => secs(60);
+        /// How long a direct probe may take before relays are asked; below `probe_interval`.
+        probe_timeout: Duration = ms(500), wan secs(3), local ms(200); ms(1) => secs(30);
+        /// Relays asked when a direct probe fails (SWIM's k).
+        indirect_relays: usize = 3, local 1; 0 => 16;
+        /// Members that get each gossip tick.
+        gossip_fanout: usize = 3; 1 => 16;
+        /// Time between two gossip ticks, while there are updates to send.
+        gossip_interval: Duration = ms(200), wan ms(500), local ms(100); ms(10) => secs(60);
+        /// The shortest suspicion is this many thousandths of `log10(cluster size)` probe
+        /// intervals, and at least one interval (Lifeguard's α). Shorter declares sooner, and a
+        /// node that stops for longer is declared dead.
+        suspicion_permille: u32 = 550; 1 => 100_000;
+        /// How many times longer the suspicion timeout is without confirmations (Lifeguard's β).
+        suspicion_stretch: u32 = 6; 1 => 100;
+        /// Each update is retransmitted `retransmit_factor` × digits(cluster size) times.
+        retransmit_factor: u32 = 4; 1 => 100;
+        /// Time between two attempts to reach a seed or a dead member again; doubles up to
+        /// `rejoin_interval_max`.
+        rejoin_interval: Duration = secs(1), local ms(500); ms(100) => secs(600);
+        /// The longest pause between two such attempts: bounds how late a healed partition
+        /// re-merges. With many dead members, that takes several attempts.
+        rejoin_interval_max: Duration = secs(8), wan secs(30), local secs(4); ms(100) => secs(3600);
+        /// How long `join` may take before it is answered with a refusal (dialling goes on).
+        join_timeout: Duration = secs(10); ms(100) => secs(600);
+        /// How long a node that leaves waits until its vote is handed over; after that it stays a
+        /// member. Also how long it hands over sessions before that, how long it waits for its
+        /// transactions, and how long the news that it has left may take to spread.
+        leave_timeout: Duration = secs(5), wan secs(15); ms(100) => secs(600);
+        /// Dead and left members remembered; the oldest are forgotten beyond that.
+        tombstones_max: usize = 4096; 16 => 65_536;
+        table lifeguard: Lifeguard =
+            "Which of Lifeguard's extensions are in force; fewer only to measure what each does.";
+    }
+}
+
+settings! {
+    /// The extensions of Lifeguard (Dadgar, Phillips, Currey 2018), one switch each.
+    pub struct Lifeguard in "membership.lifeguard" {
+        /// The worst score of a node's own health; probes and suspicions take up to `health_max` +
+        /// 1 times as long (§IV-A). 0 switches it off.
+        health_max: u32 = 8; 0 => 64;
+        /// Suspicion timeouts shrink with each independent confirmation, and a suspicion counts
+        /// once two members confirm it (§IV-B). When off, every timeout is short and one member is
+        /// enough.
+        dogpile: bool = true; false => true;
+        /// Every message to a suspect tells it of the suspicion, and confirmers probe it again
+        /// (§IV-C).
+        buddy: bool = true; false => true;
+        /// Relays send a negative answer when the target does not answer (§IV-A).
+        nacks: bool = true; false => true;
+    }
+}
 
 /// A member as this node believes it to be.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -289,8 +343,10 @@ pub struct Membership {
     random: Random,
     stats: Stats,
     lifecycle: Lifecycle,
+    /// The boot record is durable. `lifecycle` does not tell: a node can leave before that.
     was_started: bool,
     table: Table,
+    /// The members whose latest change is still to be disseminated.
     queue: RetransmitQueue,
     gossip_timer: Timer,
     prober: Prober,
@@ -301,6 +357,7 @@ pub struct Membership {
     comparison: Comparison,
     connected: ConnectedPeers,
     rejoin: Rejoin,
+    /// Set while a join waits for its answer.
     join_timer: Timer,
     leave_timer: Timer,
     /// Seeds given before the start.
@@ -309,6 +366,7 @@ pub struct Membership {
     early_peers: BTreeSet<NodeId>,
     /// The member through which this node joins: its cluster already knows what it sends.
     joining_through: Option<NodeId>,
+    /// Until then, a message from an unknown peer starts no sync.
     unknown_peer_allowed_at: Time,
     /// Reports that the boot of a connected member is over, with their time and sender. They wait
     /// until the connection ends: see `is_contradicted`.

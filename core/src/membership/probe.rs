@@ -1,6 +1,9 @@
 //! Probing (SWIM §3.1): each period one live member is pinged; without an answer in time, relays
 //! ping it (indirect probes); without an answer by the end of the period, it is suspected.
 //!
+//! The file has three parts: this node's own probes ([`Prober`]), those that it makes as a relay
+//! ([`Relays`]), and the score by which it distrusts its own timeouts ([`LocalHealth`]).
+//!
 //! Invariants: I1 at most one probe of our own is outstanding. I2 one timer for the period, one for
 //! the direct phase. I3 a broken connection advances a probe but is no verdict, and the extra
 //! probes stay below one per period.
@@ -21,11 +24,10 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::health::REACHED_BY_RELAYS_ONLY;
 use super::message::{Ack, Evidence, Message, Nack, Ping, PingReq, State, Update};
 use super::{Membership, Output, PeerFault};
 use crate::id::{Incarnation, NodeId, Peer};
-use crate::time::{Deadline, Time, Timer, Wake};
+use crate::time::{Deadline, Time, Timer, Timers, Wake};
 
 /// Direct pings whose sending time is remembered.
 const SENT_MAX: usize = 64;
@@ -271,7 +273,7 @@ impl Membership {
     }
 
     /// Whether the machine of a member has just refused a connection.
-    pub(super) fn is_refused(&self, now: Time, node: NodeId) -> bool {
+    fn is_refused(&self, now: Time, node: NodeId) -> bool {
         let known = self.table.known(node).map(|it| it.peer());
         let until = known.and_then(|peer| self.prober.refused.get(&peer));
         until.is_some_and(|until| now < *until)
@@ -299,7 +301,7 @@ impl Membership {
     }
 
     /// The part of a probe period that is left for the relays.
-    pub(super) fn indirect_phase(&self) -> Duration {
+    fn indirect_phase(&self) -> Duration {
         let config = &self.config;
         config.probe_interval.saturating_sub(config.probe_timeout)
     }
@@ -503,5 +505,204 @@ impl Membership {
             // A new boot may have another address, which its own update will tell.
             self.sync_with_unknown_peer(now, alive);
         }
+    }
+}
+
+/// Indirect probes at a time.
+const RELAYS_MAX: usize = 256;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct IndirectProbe {
+    requester: NodeId,
+    /// The requester's number for its probe.
+    requester_number: u64,
+    target: NodeId,
+}
+
+/// The indirect probes under way, by the number of our own ping.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Relays {
+    probes: BTreeMap<u64, IndirectProbe>,
+    timers: Timers<u64>,
+}
+
+impl Relays {
+    /// The target of the ping with that number.
+    pub(super) fn target(&self, number: u64) -> Option<NodeId> {
+        self.probes.get(&number).map(|probe| probe.target)
+    }
+
+    /// When the first indirect probe times out.
+    pub(super) fn deadline(&self) -> Option<Deadline> {
+        self.timers.deadline(Wake::ProbeTimeout)
+    }
+
+    /// The target cannot answer: the requests for it are due.
+    pub(super) fn end(&mut self, now: Time, target: NodeId) {
+        for (number, probe) in &self.probes {
+            if probe.target == target {
+                self.timers.set(*number, now);
+            }
+        }
+    }
+
+    fn remove(&mut self, number: u64) -> Option<IndirectProbe> {
+        self.timers.stop(&number);
+        self.probes.remove(&number)
+    }
+
+    /// Drops the indirect probe that a requester asked for earlier.
+    fn cancel(&mut self, requester: NodeId) {
+        if let Some((number, _)) = self.probes.iter().find(|(_, it)| it.requester == requester) {
+            self.remove(*number);
+        }
+    }
+}
+
+/// Indirect probes: this node is a relay and probes a target for another member (SWIM §3.1). It
+/// answers `Ack`, or `Nack` if the target is silent (Lifeguard §IV-A).
+///
+/// Invariants: R1 at most one indirect probe per requester and [`RELAYS_MAX`] in all, so no peer
+/// can make us ping without bound. R2 every indirect probe ends with exactly one `Ack` or `Nack` to
+/// its requester, unless a newer one replaces it.
+impl Membership {
+    /// A request for an indirect probe.
+    pub(super) fn on_ping_req(&mut self, now: Time, from: NodeId, request: PingReq) {
+        let target = request.target;
+        let about_me = self.merge(now, from, request.updates);
+        if target == self.me.node {
+            let updates = self.piggyback(self.updates_for(from, about_me));
+            self.send_ack(from, request.probe, updates);
+            return;
+        }
+        self.send_answer(now, from, about_me, true);
+        self.relays.cancel(from);
+        let is_gone = matches!(self.table.state(target), None | Some(State::Left));
+        if is_gone || self.is_refused(now, target) || self.relays.probes.len() >= RELAYS_MAX {
+            self.send_nack(from, request.probe);
+            return;
+        }
+        let number = self.prober.next_number();
+        let probe = IndirectProbe {
+            requester: from,
+            requester_number: request.probe,
+            target,
+        };
+        self.relays.probes.insert(number, probe);
+        // The requester waits for the rest of its period; a fifth of it is left for our answer to
+        // travel.
+        let until = now + self.indirect_phase() * 4 / 5;
+        self.relays.timers.set(number, until);
+        let updates = self.piggyback(self.accusation(target));
+        self.send_ping(target, number, updates);
+    }
+
+    /// Forwards the answer of a target to the requester, if the ping was an indirect probe.
+    fn send_relayed_ack(&mut self, number: u64, incarnation: Incarnation) {
+        let Some(probe) = self.relays.remove(number) else {
+            return;
+        };
+        let ack = Ack {
+            probe: probe.requester_number,
+            alive: probe.target,
+            incarnation,
+            fingerprint: self.table.merkle_tree().root(),
+            updates: self.piggyback(Vec::new()),
+        };
+        self.send(probe.requester, Message::Ack(ack));
+    }
+
+    /// The target did not answer us in time either.
+    pub(super) fn on_relay_timer(&mut self, now: Time) {
+        while let Some(number) = self.relays.timers.fire(now) {
+            if let Some(probe) = self.relays.remove(number) {
+                self.send_nack(probe.requester, probe.requester_number);
+            }
+        }
+    }
+
+    fn send_nack(&mut self, to: NodeId, probe: u64) {
+        if self.config.lifeguard.nacks {
+            self.send(to, Message::Nack(Nack { probe }));
+        }
+    }
+}
+
+/// How much the score of the confirmers rises when a suspect refutes.
+pub(super) const WRONGLY_ACCUSED: u32 = 2;
+/// How much the score rises when a target answers only the relays.
+const REACHED_BY_RELAYS_ONLY: u32 = 2;
+
+/// The local health score (Lifeguard §IV-A, "local health multiplier"): a node that is slow or
+/// receives nothing suspects all others, so it extends its timeouts when it sees signs of its own
+/// problems.
+///
+/// The score rises when relays send not even a negative answer, when this node has to refute, when
+/// a member it suspected refutes, and when a member answers a relay but not this node: then packets
+/// are lost near here. It falls with every direct answer. Probes and suspicions take score + 1
+/// times as long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct LocalHealth {
+    score: u32,
+    score_max: u32,
+}
+
+impl LocalHealth {
+    /// A healthy score. With `score_max` 0 it stays healthy.
+    pub(super) fn new(score_max: u32) -> LocalHealth {
+        LocalHealth {
+            score: 0,
+            score_max,
+        }
+    }
+
+    /// From 0, which is healthy.
+    pub(super) fn score(self) -> u32 {
+        self.score
+    }
+
+    /// This score, or another's if that is higher.
+    pub(super) fn or_worse(self, score: u32) -> LocalHealth {
+        LocalHealth {
+            score: self.score.max(score).min(self.score_max),
+            ..self
+        }
+    }
+
+    /// Raises the score.
+    pub(super) fn worsen(&mut self, by: u32) {
+        self.score = self.score.saturating_add(by).min(self.score_max);
+    }
+
+    /// Lowers the score.
+    fn improve(&mut self) {
+        self.score = self.score.saturating_sub(1);
+    }
+
+    /// The timeout `span`, extended by the score.
+    pub(super) fn stretch(self, span: Duration) -> Duration {
+        span.saturating_mul(self.score.saturating_add(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn health_score_is_bounded_and_extends_timeouts() {
+        let mut health = LocalHealth::new(7);
+        let second = Duration::from_secs(1);
+        health.improve();
+        assert_eq!((health.score(), health.stretch(second)), (0, second));
+        health.worsen(3);
+        assert_eq!(health.stretch(second), second * 4);
+        health.worsen(u32::MAX);
+        assert_eq!((health.score(), health.stretch(second)), (7, second * 8));
+        health.improve();
+        assert_eq!(health.score(), 6);
+        let mut off = LocalHealth::new(0);
+        off.worsen(9);
+        assert_eq!(off.stretch(second), second);
     }
 }

@@ -50,11 +50,11 @@ const NON_CONFIRMER_FACTOR: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SuspicionTimeout {
     /// With all possible confirmations.
-    pub(super) least: Duration,
+    least: Duration,
     /// Without confirmations.
-    pub(super) most: Duration,
+    most: Duration,
     /// Possible confirmations beside the accuser.
-    pub(super) confirmations_max: usize,
+    confirmations_max: usize,
 }
 
 impl SuspicionTimeout {

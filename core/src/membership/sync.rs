@@ -24,7 +24,7 @@
 //!
 //! The dead and the departed have no part in a fingerprint, because each node forgets them at its
 //! own time; they travel with the part they belong to. So while a member is dead, a node asks for
-//! its part at the slowest pace of `rejoin`: it may have left.
+//! its part at the slowest pace of `Rejoin`: it may have left.
 
 use alloc::vec::Vec;
 

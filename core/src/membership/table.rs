@@ -81,7 +81,7 @@ struct Entry {
     /// Its place in the probe order.
     slot: Option<u16>,
     state: State,
-    /// Only others have reported it: see [`hearsay`](super::hearsay).
+    /// Only others have reported it: see [`Hearsay`](super::admission::Hearsay).
     is_hearsay: bool,
 }
 
