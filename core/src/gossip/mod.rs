@@ -55,6 +55,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::mem;
 use core::time::Duration;
 
 pub use message::{Digest, Message, PartHashes, Summary, Updates};
@@ -234,6 +235,8 @@ pub struct Gossip {
     /// The owners asked since the last digest, because others said that they have newer states.
     asked: BTreeSet<Peer>,
     stats: Stats,
+    /// The caller's outputs during a step; empty between steps.
+    out: Vec<Output>,
 }
 
 impl Gossip {
@@ -254,13 +257,14 @@ impl Gossip {
             digest_timer: Timer::default(),
             asked: BTreeSet::new(),
             stats: Stats::default(),
+            out: Vec::new(),
         }
     }
 
     /// Handles one input.
     pub fn step(&mut self, now: Time, input: Input, members: &Membership, out: &mut Vec<Output>) {
+        mem::swap(&mut self.out, out);
         match input {
-            Input::Tick => {}
             Input::Started => {
                 self.is_started = true;
                 self.expedite_digest(now);
@@ -271,28 +275,26 @@ impl Gossip {
                 self.announce_timer.stop();
                 self.digest_timer.stop();
             }
-            Input::Member(event) => match event {
-                MemberEvent::Joined(member) => self.on_joined(now, member.peer(), members, out),
-                MemberEvent::Died { peer, .. } | MemberEvent::Left { peer } => {
-                    self.on_gone(now, peer)
-                }
-                MemberEvent::Suspected { .. }
-                | MemberEvent::Refuted { .. }
-                | MemberEvent::Moved { .. } => {}
-            },
-            Input::Connected(node) => self.verify(node, out),
+            Input::Member(MemberEvent::Joined(member)) => {
+                self.on_joined(now, member.peer(), members)
+            }
+            Input::Member(MemberEvent::Died { peer, .. } | MemberEvent::Left { peer }) => {
+                self.on_gone(now, peer)
+            }
+            Input::Connected(node) => self.verify(node),
             Input::Received { from, message } if self.is_started => {
                 self.stats.gossip_messages_received += 1;
                 match message {
-                    Message::Digest(digest) => self.on_digest(from, digest, out),
-                    Message::PartHashes(theirs) => self.on_part_hashes(from, &theirs, out),
-                    Message::Summary(summary) => self.on_summary(now, from, summary, members, out),
-                    Message::Updates(updates) => self.on_updates(now, from, updates, members, out),
+                    Message::Digest(digest) => self.on_digest(from, digest),
+                    Message::PartHashes(theirs) => self.on_part_hashes(from, &theirs),
+                    Message::Summary(summary) => self.on_summary(now, from, summary, members),
+                    Message::Updates(updates) => self.on_updates(now, from, updates, members),
                 }
             }
-            Input::Received { .. } => {}
+            Input::Tick | Input::Member(_) | Input::Received { .. } => {}
         }
-        self.on_timers(now, members, out);
+        self.on_timers(now, members);
+        mem::swap(&mut self.out, out);
     }
 
     /// When to be stepped next.
@@ -403,7 +405,8 @@ impl Gossip {
     pub(crate) fn set_state(&mut self, owner: Peer, key: &str, value: Option<Payload>) {
         let mut state = NodeState::new(owner);
         state.write(key.into(), value);
-        self.replace(state, &mut Vec::new());
+        self.replace(state);
+        self.out.clear();
     }
 
     /// The states of live nodes: what digests cover. A reader may keep one: it does not change.
@@ -430,7 +433,7 @@ impl Gossip {
         self.stats
     }
 
-    fn on_joined(&mut self, now: Time, peer: Peer, members: &Membership, out: &mut Vec<Output>) {
+    fn on_joined(&mut self, now: Time, peer: Peer, members: &Membership) {
         if let Some(old) = self.states.get(&peer.node) {
             // The digest covers only live owners. Add the state if the same boot returns, and
             // remove it if a new boot replaces a live one.
@@ -439,29 +442,29 @@ impl Gossip {
                 self.merkle_tree.toggle(peer.node, old.version);
             }
             if !is_live {
-                self.forget(peer.node, out);
+                self.forget(peer.node);
             }
         }
         self.expedite_digest(now);
         if members.is_connected(peer.node) {
-            self.verify(peer.node, out);
+            self.verify(peer.node);
         }
     }
 
     /// Drops a state that the digest no longer covers.
-    fn forget(&mut self, node: NodeId, out: &mut Vec<Output>) {
+    fn forget(&mut self, node: NodeId) {
         if let Some(state) = self.states.remove(&node) {
             self.bytes -= state.bytes();
-            let owner = state.owner;
-            out.push(Output::Event(StateEvent::Forgotten { owner }));
+            let forgotten = StateEvent::Forgotten { owner: state.owner };
+            self.out.push(Output::Event(forgotten));
         }
     }
 
     /// Asks a node for all of its state: what others have said of it before may be made up.
-    fn verify(&mut self, node: NodeId, out: &mut Vec<Output>) {
+    fn verify(&mut self, node: NodeId) {
         let held = self.states.get(&node).filter(|_| self.is_started);
         if let Some(owner) = held.map(|it| it.owner) {
-            self.send_versions(node, [(owner, 0)].into(), out);
+            self.send_versions(node, [(owner, 0)].into());
         }
     }
 
@@ -477,9 +480,9 @@ impl Gossip {
         }
     }
 
-    fn on_timers(&mut self, now: Time, members: &Membership, out: &mut Vec<Output>) {
+    fn on_timers(&mut self, now: Time, members: &Membership) {
         while let Some(node) = self.departed.fire(now) {
-            self.forget(node, out);
+            self.forget(node);
         }
         // Alone, it sleeps until someone joins.
         if self.digest_timer.fire(now)
@@ -489,10 +492,10 @@ impl Gossip {
             let next = self.random.span(interval / 2, interval * 3 / 2);
             self.digest_timer.set(now + next);
             self.asked.clear();
-            self.send_digest(to, out);
+            self.send_digest(to);
         }
         if self.announce_timer.fire(now) {
-            self.announce(now, members, out);
+            self.announce(now, members);
         }
     }
 
@@ -506,24 +509,24 @@ impl Gossip {
         }
     }
 
-    fn send_digest(&mut self, to: NodeId, out: &mut Vec<Output>) {
+    fn send_digest(&mut self, to: NodeId) {
         self.stats.state_digests_sent += 1;
         let root = self.merkle_tree.root();
-        self.send(to, Message::Digest(Digest { root }), out);
+        self.send(to, Message::Digest(Digest { root }));
     }
 
-    fn on_digest(&mut self, from: NodeId, digest: Digest, out: &mut Vec<Output>) {
+    fn on_digest(&mut self, from: NodeId, digest: Digest) {
         if digest.root == self.merkle_tree.root() {
             self.stats.state_digests_equal += 1;
         } else {
             let hashes = self.merkle_tree.parts().to_vec();
-            self.send(from, Message::PartHashes(PartHashes { hashes }), out);
+            self.send(from, Message::PartHashes(PartHashes { hashes }));
         }
     }
 
     /// Lists what this node holds in the parts that differ: as many of them as one message carries,
     /// from a random one on.
-    fn on_part_hashes(&mut self, from: NodeId, theirs: &PartHashes, out: &mut Vec<Output>) {
+    fn on_part_hashes(&mut self, from: NodeId, theirs: &PartHashes) {
         let differing = self.merkle_tree.differing(&theirs.hashes);
         let first = self.random.index(PARTS);
         let bits = (0..PARTS).map(|step| 1 << ((first + step) % PARTS));
@@ -533,7 +536,7 @@ impl Gossip {
         let parts = listed.sum();
         if parts != 0 {
             let versions = self.versions_in(parts).collect();
-            self.send(from, Message::Summary(Summary { parts, versions }), out);
+            self.send(from, Message::Summary(Summary { parts, versions }));
         }
     }
 
@@ -545,14 +548,7 @@ impl Gossip {
 
     /// Compares versions: sends updates where the peer is behind, and asks with a summary where
     /// this node is.
-    fn on_summary(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        summary: Summary,
-        members: &Membership,
-        out: &mut Vec<Output>,
-    ) {
+    fn on_summary(&mut self, now: Time, from: NodeId, summary: Summary, members: &Membership) {
         let (parts, mut theirs) = (summary.parts, summary.versions);
         if parts != 0 {
             for (owner, _) in self.versions_in(parts) {
@@ -576,37 +572,30 @@ impl Gossip {
                 }
                 updates.updates.push(update);
             } else if version > own_version && owner == self.me {
-                self.refute(now, from, version, out);
+                self.refute(now, from, version);
             } else if version > own_version && members.is_live(owner) {
                 let source = source(from, owner, version - own_version, members);
                 behind.entry(source).or_default().insert(owner, own_version);
             }
         }
         if !updates.updates.is_empty() {
-            self.send(from, Message::Updates(updates), out);
+            self.send(from, Message::Updates(updates));
         }
-        self.ask(behind, out);
+        self.ask(behind);
     }
 
-    fn ask(&mut self, behind: Behind, out: &mut Vec<Output>) {
+    fn ask(&mut self, behind: Behind) {
         for (source, versions) in behind {
-            self.send_versions(source, versions, out);
+            self.send_versions(source, versions);
         }
     }
 
     /// Sends a summary of single nodes: the receiver replies where it holds other versions.
-    fn send_versions(&mut self, to: NodeId, versions: BTreeMap<Peer, u64>, out: &mut Vec<Output>) {
-        self.send(to, Message::Summary(Summary { parts: 0, versions }), out);
+    fn send_versions(&mut self, to: NodeId, versions: BTreeMap<Peer, u64>) {
+        self.send(to, Message::Summary(Summary { parts: 0, versions }));
     }
 
-    fn on_updates(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        updates: Updates,
-        members: &Membership,
-        out: &mut Vec<Output>,
-    ) {
+    fn on_updates(&mut self, now: Time, from: NodeId, updates: Updates, members: &Membership) {
         let mut is_new = false;
         let mut behind = Behind::new();
         let mut owners = BTreeSet::new();
@@ -614,10 +603,7 @@ impl Gossip {
             let owner = update.state.owner;
             // Each update costs a copy of its owner's state: thousands would stall this node.
             if !owners.insert(owner.node) {
-                out.push(Output::PeerFault {
-                    from,
-                    fault: PeerFault::OutsideBounds,
-                });
+                self.fault(from, PeerFault::OutsideBounds);
                 break;
             }
             if owner.node == self.me.node || !members.is_live(owner) {
@@ -641,20 +627,17 @@ impl Gossip {
             }
             copy.apply(update);
             if !copy.is_within_bounds() {
-                out.push(Output::PeerFault {
-                    from,
-                    fault: PeerFault::OutsideBounds,
-                });
+                self.fault(from, PeerFault::OutsideBounds);
             } else if copy.version > version || is_whole && held.is_some_and(|it| *it != copy) {
                 is_new = true;
                 self.stats.state_updates_applied += 1;
-                self.replace(copy, out);
+                self.replace(copy);
                 self.announce_soon(now, owner.node);
             }
         }
-        self.ask(behind, out);
+        self.ask(behind);
         if updates.more && is_new {
-            self.send_digest(from, out);
+            self.send_digest(from);
         }
     }
 
@@ -662,11 +645,8 @@ impl Gossip {
     /// made it up, or the boot number was used before, on a machine that was restored from a
     /// backup. The true state is written above it, as SWIM refutes a false accusation; in steps, if
     /// it is far ahead.
-    fn refute(&mut self, now: Time, from: NodeId, version: u64, out: &mut Vec<Output>) {
-        out.push(Output::PeerFault {
-            from,
-            fault: PeerFault::ForgedVersion,
-        });
+    fn refute(&mut self, now: Time, from: NodeId, version: u64) {
+        self.fault(from, PeerFault::ForgedVersion);
         self.change_own(now, |own| {
             let reachable = own.version.saturating_add(VERSION_LEAP_MAX);
             own.version = version.min(reachable).saturating_add(1);
@@ -698,7 +678,7 @@ impl Gossip {
     }
 
     /// Replaces what is stored of a live node, and reports the keys whose value changed.
-    fn replace(&mut self, new: NodeState, out: &mut Vec<Output>) {
+    fn replace(&mut self, new: NodeState) {
         let owner = new.owner;
         let old = self.states.remove(&owner.node);
         if let Some(old) = &old {
@@ -710,7 +690,7 @@ impl Gossip {
         let old = old.unwrap_or_else(|| Arc::new(NodeState::new(owner)));
         for key in new.keys_changed_from(&old) {
             let entry = new.entries.get(key);
-            out.push(Output::Event(StateEvent::Changed {
+            self.out.push(Output::Event(StateEvent::Changed {
                 owner,
                 key: key.clone(),
                 version: entry.map_or(new.version, |entry| entry.version),
@@ -730,7 +710,7 @@ impl Gossip {
     }
 
     /// One round of announcements.
-    fn announce(&mut self, now: Time, members: &Membership, out: &mut Vec<Output>) {
+    fn announce(&mut self, now: Time, members: &Membership) {
         let others = members.live_others();
         if others == 0 {
             self.fresh.clear();
@@ -741,7 +721,7 @@ impl Gossip {
             let states = fresh.filter_map(|node| self.states.get(&node));
             let versions: BTreeMap<_, _> = states.map(|it| (it.owner, it.version)).collect();
             if !versions.is_empty() {
-                self.send_versions(to, versions, out);
+                self.send_versions(to, versions);
             }
         }
         if !self.fresh.is_empty() {
@@ -749,9 +729,14 @@ impl Gossip {
         }
     }
 
-    fn send(&mut self, to: NodeId, message: Message, out: &mut Vec<Output>) {
+    fn send(&mut self, to: NodeId, message: Message) {
         self.stats.gossip_messages_sent += 1;
-        out.push(Output::Send { to, message });
+        self.out.push(Output::Send { to, message });
+    }
+
+    /// Reports that a peer broke a rule.
+    fn fault(&mut self, from: NodeId, fault: PeerFault) {
+        self.out.push(Output::PeerFault { from, fault });
     }
 }
 

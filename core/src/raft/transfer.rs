@@ -317,7 +317,7 @@ impl Raft {
     }
 
     /// Whether a node should lead only where nobody else can.
-    pub(super) fn should_not_lead(&self, node: NodeId) -> bool {
+    fn should_not_lead(&self, node: NodeId) -> bool {
         self.draining.contains(&node)
             || self.witnesses.contains(&node)
             || self.leaving.contains(&node)
