@@ -12,19 +12,8 @@ use crate::error::NameError;
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $prefix:literal) => {
         $(#[$doc])*
-        #[derive(
-            Clone,
-            Copy,
-            Debug,
-            Default,
-            PartialEq,
-            Eq,
-            PartialOrd,
-            Ord,
-            Hash,
-            Serialize,
-            Deserialize,
-        )]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Serialize, Deserialize)]
         pub struct $name(pub u64);
 
         impl $name {
@@ -93,6 +82,14 @@ number!(
     RequestId, "r"
 );
 
+/// The tickets of the node's own requests. Drivers count theirs from 1.
+impl Ticket {
+    /// A node that has lost its log proposes its own demotion.
+    pub(crate) const REBUILD: Ticket = Ticket(u64::MAX);
+    /// A node announces or renews the lease of its roles.
+    pub(crate) const LEASE: Ticket = Ticket(u64::MAX - 1);
+}
+
 /// The incarnation of a member (SWIM §4.2).
 ///
 /// The high 40 bits hold the number of the boot (made durable before the node sends anything), the
@@ -105,14 +102,6 @@ pub struct Incarnation(pub u64);
 
 /// The highest boot that comes from a clock: the year 2144, in units of 10 ms since 1970.
 pub const CLOCK_BOOT_MAX: u64 = 1 << 39;
-
-/// The tickets of the node's own requests. Drivers count theirs from 1.
-impl Ticket {
-    /// A node that has lost its log proposes its own demotion.
-    pub(crate) const REBUILD: Ticket = Ticket(u64::MAX);
-    /// A node announces or renews the lease of its roles.
-    pub(crate) const LEASE: Ticket = Ticket(u64::MAX - 1);
-}
 
 impl Incarnation {
     const REFUTATION_BITS: u32 = 24;

@@ -43,11 +43,10 @@ impl Payload {
 
     #[inline]
     fn whole(block: Option<Arc<[u8]>>) -> Payload {
-        let (before, after) = (0, 0);
         Payload {
             block,
-            before,
-            after,
+            before: 0,
+            after: 0,
         }
     }
 

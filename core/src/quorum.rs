@@ -23,6 +23,17 @@ pub enum Verdict {
     Won,
 }
 
+impl Verdict {
+    /// One voter's answer, `None` for silence. A vote ends as the best one that a majority reaches.
+    pub(crate) fn of(answer: Option<bool>) -> Verdict {
+        match answer {
+            Some(false) => Verdict::Lost,
+            None => Verdict::Pending,
+            Some(true) => Verdict::Won,
+        }
+    }
+}
+
 /// The number of voters that make a majority of `voters`.
 #[must_use]
 pub const fn majority(voters: usize) -> usize {
@@ -32,11 +43,7 @@ pub const fn majority(voters: usize) -> usize {
 /// Counts a vote: `answer` tells what each voter said, `None` for silence.
 #[must_use]
 pub fn tally(voters: &BTreeSet<NodeId>, mut answer: impl FnMut(NodeId) -> Option<bool>) -> Verdict {
-    reached(voters, |voter| match answer(voter) {
-        Some(false) => Verdict::Lost,
-        None => Verdict::Pending,
-        Some(true) => Verdict::Won,
-    })
+    reached(voters, |voter| Verdict::of(answer(voter)))
 }
 
 /// The highest value that a majority of `voters` has reached: of match indexes, the commit index.
@@ -107,21 +114,15 @@ pub fn shortfalls(
     voters: &BTreeSet<NodeId>,
     live: impl Iterator<Item = (NodeId, Option<Zone>)>,
 ) -> Vec<Shortfall> {
-    let (mut nodes, mut zones) = (BTreeSet::new(), BTreeSet::new());
-    for (node, zone) in live {
-        nodes.insert(node);
-        zones.insert(zone);
-    }
-    let votes = voters.intersection(&nodes).count();
-    let (nodes, zones) = (nodes.len(), zones.len());
-    let missing = |live: usize, needed: usize| (live < needed).then_some((live, needed));
-    let votes = missing(votes, majority(voters.len()));
-    let nodes = missing(nodes, policy.nodes_min);
-    let zones = missing(zones, policy.zones_min);
-    let votes = votes.map(|(live, needed)| Shortfall::Voters { live, needed });
-    let nodes = nodes.map(|(live, needed)| Shortfall::Nodes { live, needed });
-    let zones = zones.map(|(live, needed)| Shortfall::Zones { live, needed });
-    votes.into_iter().chain(nodes).chain(zones).collect()
+    let (nodes, zones): (BTreeSet<_>, BTreeSet<_>) = live.unzip();
+    let mut shortfalls = Vec::new();
+    let (live, needed) = (voters.intersection(&nodes).count(), majority(voters.len()));
+    shortfalls.extend((live < needed).then_some(Shortfall::Voters { live, needed }));
+    let (live, needed) = (nodes.len(), policy.nodes_min);
+    shortfalls.extend((live < needed).then_some(Shortfall::Nodes { live, needed }));
+    let (live, needed) = (zones.len(), policy.zones_min);
+    shortfalls.extend((live < needed).then_some(Shortfall::Zones { live, needed }));
+    shortfalls
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(crate) fn xxh3(bytes: &[u8]) -> u32 {
     (XxHash3_64::oneshot(bytes) & 0xffff_ffff) as u32
 }
 
-/// XXH3 of some bytes and a number.
+/// XXH3 of `bytes`, seeded with `number`.
 pub(crate) fn xxh3_of(number: u64, bytes: &[u8]) -> u64 {
     XxHash3_64::oneshot_with_seed(number, bytes)
 }

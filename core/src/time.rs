@@ -6,8 +6,7 @@
 //!
 //! Deliberately absent: wall-clock time. Leases and timeouts use this monotonic time alone.
 
-use alloc::collections::BTreeMap;
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use core::fmt;
 use core::ops::Add;
 use core::time::Duration;
@@ -224,7 +223,7 @@ impl<K: Ord + Clone> Timers<K> {
         self.queue.remove(&(at, key))
     }
 
-    /// The earliest due key, disarmed; call until `None`.
+    /// Disarms and returns the earliest key that is due. Call it until it returns `None`.
     pub fn fire(&mut self, now: Time) -> Option<K> {
         let due = self.queue.first().is_some_and(|(at, _)| *at <= now);
         if !due {

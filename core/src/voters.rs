@@ -91,11 +91,7 @@ impl Voters {
     /// Counts a vote: both sides must be won.
     #[must_use]
     pub fn tally(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> Verdict {
-        let now = quorum::tally(&self.now, &mut answer);
-        match self.is_joint() {
-            true => now.min(quorum::tally(&self.before, answer)),
-            false => now,
-        }
+        self.reached(|voter| Verdict::of(answer(voter)))
     }
 
     /// The highest value that a majority of each set has reached: of match indexes, the commit
