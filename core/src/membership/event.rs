@@ -209,11 +209,8 @@ impl Membership {
                 if old.state == State::Suspect {
                     self.announce(now, MemberEvent::Refuted { peer });
                 }
-                let was = self
-                    .table
-                    .member(new.node)
-                    .map(|it| (it.zone, it.is_witness));
-                if old.address != address || was != Some((new.zone.clone(), new.is_witness)) {
+                let is_alike = |it: Member| it.zone == new.zone && it.is_witness == new.is_witness;
+                if old.address != address || !self.table.member(new.node).is_some_and(is_alike) {
                     self.announce(now, MemberEvent::Moved { peer, address });
                 }
                 return;

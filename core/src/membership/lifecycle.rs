@@ -363,12 +363,8 @@ impl Membership {
     /// may count as a seed, because the runtime refuses that connection.
     pub(crate) fn awaits_seeds(&self) -> bool {
         let is_alone = self.members().all(|it| it.node == self.me.node);
-        is_alone
-            && self
-                .rejoin
-                .seeds
-                .iter()
-                .any(|seed| seed.node != Some(self.me.node))
+        let is_other = |seed: &Seed| seed.node != Some(self.me.node);
+        is_alone && self.rejoin.seeds.iter().any(is_other)
     }
 
     /// A connection is up.
@@ -420,8 +416,8 @@ impl Membership {
         }
         self.rejoin.add_seeds(&[address]);
         // The node that has answered there before may have moved.
-        self.rejoin
-            .set_alias(address, self.connected.nodes.get(&address).copied());
+        let connected = self.connected.nodes.get(&address).copied();
+        self.rejoin.set_alias(address, connected);
         if self.is_running() {
             self.reach(address);
         }

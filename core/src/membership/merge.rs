@@ -93,7 +93,7 @@ impl Membership {
             }
         }
         if full {
-            self.report(from, PeerFault::TooManyMembers);
+            self.fault(from, PeerFault::TooManyMembers);
         }
         about_me
     }
@@ -105,7 +105,7 @@ impl Membership {
         }
         let (node, known) = (update.node, self.table.known(update.node));
         if from != self.me.node && !self.is_plausible_incarnation(now, from, &update, known) {
-            self.report(from, PeerFault::IncarnationLeap);
+            self.fault(from, PeerFault::IncarnationLeap);
             return true;
         }
         if from != node && known.is_some_and(|it| self.misdescribes_connected(&update, &it)) {
@@ -123,19 +123,7 @@ impl Membership {
         }
         self.weaken_unconfirmed(from, &mut update, known);
         let Some(known) = known else {
-            if from == node && !self.table.has_room() {
-                self.make_room(now);
-            } else if !self.admit_hearsay(now, from, &update) {
-                return true;
-            }
-            let room = self.table.has_room();
-            if room {
-                self.adopt(now, from, None, update);
-                if self.connected.contains(node) {
-                    self.on_contact(now, node);
-                }
-            }
-            return room;
+            return self.learn_unknown(now, from, update);
         };
         let received = (update.incarnation, update.state);
         let held = (known.incarnation, known.state);
@@ -153,7 +141,7 @@ impl Membership {
             && (received.0.boot() == held.0.boot() || !self.is_connected(node));
         if supersedes(received, held) || is_lenient || is_taken_back || is_corrected {
             if known.state.is_live() || self.admit_hearsay(now, from, &update) {
-                self.adopt(now, from, Some(known), update);
+                self.adopt(now, from, update);
             }
         } else if received == held && update.state == State::Suspect {
             self.confirm(node, update.evidence);
@@ -165,6 +153,24 @@ impl Membership {
         }
         if is_declared_dead && received.0 >= held.0 {
             self.suspicions.on_declared_dead(node);
+        }
+        true
+    }
+
+    /// Adds a node that the table does not hold; false when there is no room for it.
+    fn learn_unknown(&mut self, now: Time, from: NodeId, update: Update) -> bool {
+        let node = update.node;
+        if from == node && !self.table.has_room() {
+            self.make_room(now);
+        } else if !self.admit_hearsay(now, from, &update) {
+            return true;
+        }
+        if !self.table.has_room() {
+            return false;
+        }
+        self.adopt(now, from, update);
+        if self.connected.contains(node) {
+            self.on_contact(now, node);
         }
         true
     }
@@ -264,7 +270,7 @@ impl Membership {
         let unconnected = sample.find(|node| !self.is_connected(*node));
         if let Some(mut update) = unconnected.and_then(|node| self.table.update(node)) {
             update.state = State::Left;
-            self.adopt(now, self.me.node, self.table.known(update.node), update);
+            self.adopt(now, self.me.node, update);
         }
     }
 
@@ -310,9 +316,10 @@ impl Membership {
         evidence.is_some_and(|it| it.names().eq([self.me.node]))
     }
 
-    /// Stores `update`, which supersedes `known`, and reports what it changed.
-    fn adopt(&mut self, now: Time, from: NodeId, known: Option<Known>, update: Update) {
+    /// Stores `update`, which supersedes what the table holds, and reports what it changed.
+    fn adopt(&mut self, now: Time, from: NodeId, update: Update) {
         let (node, state, me) = (update.node, update.state, self.me.node);
+        let known = self.table.known(node);
         // A node is never its own accuser. If another member names this node as the only accuser,
         // that member becomes the accuser, so that `is_unconfirmed` does not withdraw the
         // suspicion.

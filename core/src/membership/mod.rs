@@ -582,7 +582,7 @@ impl Membership {
             return;
         }
         if message.updates().len() > UPDATES_MAX {
-            self.report(from, PeerFault::TooManyUpdates);
+            self.fault(from, PeerFault::TooManyUpdates);
             return;
         }
         if !message.updates().is_empty() {
@@ -610,11 +610,9 @@ impl Membership {
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
         if let Some(incompatible) = self.incompatible(from, &message) {
             // Members that have not applied the level yet still believe what it says of this node.
-            let about_me = message
-                .updates()
-                .iter()
-                .filter(|it| it.node == self.me.node);
-            self.merge(now, from, about_me.cloned().collect());
+            let mut about_me = message.updates().to_vec();
+            about_me.retain(|it| it.node == self.me.node);
+            self.merge(now, from, about_me);
             return self.out.push(Output::Incompatible {
                 node: from,
                 incompatible,
@@ -690,8 +688,8 @@ impl Membership {
         self.out.push(Output::Note(notice));
     }
 
-    /// A peer broke a rule.
-    fn report(&mut self, from: NodeId, fault: PeerFault) {
+    /// Reports that a peer broke a rule.
+    fn fault(&mut self, from: NodeId, fault: PeerFault) {
         self.note(Notice::PeerFault { from, fault });
     }
 

@@ -175,7 +175,7 @@ impl Membership {
             (None, None) => self.prober.was_issued(number),
         };
         if !is_expected {
-            self.report(from, PeerFault::UnexpectedAck);
+            self.fault(from, PeerFault::UnexpectedAck);
         } else if let Some(probe) = own {
             if !is_direct {
                 self.stats.indirect_ack_count += 1;
@@ -206,7 +206,7 @@ impl Membership {
     pub(super) fn on_nack(&mut self, now: Time, from: NodeId, nack: Nack) {
         self.send_answer(now, from, false, false);
         if !self.prober.was_issued(nack.probe) {
-            self.report(from, PeerFault::UnexpectedAck);
+            self.fault(from, PeerFault::UnexpectedAck);
             return;
         }
         let current = self.prober.outstanding.as_mut();

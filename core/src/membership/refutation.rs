@@ -23,7 +23,7 @@ impl Membership {
     /// An update about this node. True when its sender needs a correction.
     pub(super) fn on_update_about_me(&mut self, now: Time, from: NodeId, update: &Update) -> bool {
         if !self.is_plausible_incarnation(now, from, update, self.table.known(update.node)) {
-            self.report(from, PeerFault::IncarnationLeap);
+            self.fault(from, PeerFault::IncarnationLeap);
             return update.incarnation > self.me.incarnation;
         }
         let is_later_boot = update.incarnation.boot() > self.me.incarnation.boot();

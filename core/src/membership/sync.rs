@@ -150,7 +150,7 @@ impl Membership {
     /// Sends our updates of the parts that differ, and asks for the other's.
     pub(super) fn on_sync(&mut self, now: Time, from: NodeId, sync: Sync) {
         if sync.parts.len() != PARTS {
-            self.report(from, PeerFault::MalformedSync);
+            self.fault(from, PeerFault::MalformedSync);
             return;
         }
         let about_me = self.merge_page(now, from, sync.updates);

@@ -264,6 +264,12 @@ impl Table {
         &self.dead
     }
 
+    /// The dead members that are not known by hearsay alone, the latest death first.
+    pub(super) fn latest_dead(&self) -> impl Iterator<Item = NodeId> {
+        let all = self.tombstones.iter().rev().map(|(_, node)| *node);
+        all.filter(|it| self.dead.contains(it) && !self.is_hearsay(*it))
+    }
+
     /// The dead member after `cursor`, round robin among those known by hearsay, or among the rest.
     pub(super) fn dead_after(&self, cursor: NodeId, is_hearsay: bool) -> Option<NodeId> {
         let rest = self.dead.range((Bound::Excluded(cursor), Bound::Unbounded));
@@ -400,12 +406,6 @@ impl Table {
         } else if node != self.me {
             self.tombstones.remove(&(entry.written(), node));
         }
-    }
-
-    /// The dead members that are not known by hearsay alone, the latest death first.
-    pub(super) fn latest_dead(&self) -> impl Iterator<Item = NodeId> {
-        let all = self.tombstones.iter().rev().map(|(_, node)| *node);
-        all.filter(|it| self.dead.contains(it) && !self.is_hearsay(*it))
     }
 
     fn forget_oldest(&mut self) {
