@@ -29,10 +29,10 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 use super::{
-    Cause, Config, LeaderStepDown, Message, Notice, Output, PreVote, PreVoteReply, Raft, RaftState,
-    Record, Unconfirmed, Vote, VoteReply,
+    Cause, LeaderStepDown, Message, Notice, Output, PreVote, PreVoteReply, Raft, RaftState, Record,
+    Unconfirmed, Vote, VoteReply,
 };
-use crate::id::{LogIndex, NodeId, Term};
+use crate::id::{NodeId, Term};
 use crate::quorum::Verdict;
 use crate::time::Time;
 
@@ -376,6 +376,46 @@ impl Raft {
         self.arm_election(now);
     }
 
+    /// Makes the leader step down in its own term, without a successor, and notifies the other
+    /// voters. Learners elect nobody, and there may be a thousand of them.
+    ///
+    /// The thesis (§6.2) lets it fall silent, and the followers wait for a full election timeout.
+    /// With the notice they campaign early. To avoid a split vote each gets a rank, the most
+    /// up-to-date voter 0, and waits accordingly.
+    ///
+    /// * S1. The notice is a hint, like a broken connection: it shortens the election timeout and
+    ///   lets pre-votes pass. Losing or repeating it does no harm. The receiver ignores it for
+    ///   another term, or from a node that it does not follow.
+    /// * S2. A promise for a lease holds as long as it would without it.
+    pub(super) fn step_down(&mut self, now: Time, cause: Cause) {
+        let mut voters: Vec<NodeId> = self.voters.except(self.me).collect();
+        if let RaftState::Leader(state) = &self.state {
+            let progress = |node: &NodeId| state.followers.get(node);
+            voters.sort_by_key(|node| {
+                Reverse(progress(node).map(|it| (it.matched, it.last_contact)))
+            });
+        }
+        let term = self.term;
+        for (to, rank) in voters.into_iter().zip(0..) {
+            self.send(to, Message::LeaderStepDown(LeaderStepDown { term, rank }));
+        }
+        self.become_follower(now, term, None, cause);
+    }
+
+    pub(super) fn on_leader_step_down(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        message: &LeaderStepDown,
+    ) {
+        if message.term != self.term || self.leader != Some(from) || from == self.me {
+            return;
+        }
+        self.expedite_election(now, Cause::LeaderSteppedDown, message.rank);
+        self.leader = None;
+        self.announce();
+    }
+
     fn become_pre_candidate(&mut self, now: Time, cause: Cause) {
         self.arm_election(now);
         if self.term.0 == u64::MAX {
@@ -504,212 +544,5 @@ impl Raft {
     fn vote_reply(&self, granted: bool) -> Message {
         let term = self.term;
         Message::VoteReply(VoteReply { term, granted })
-    }
-}
-
-impl Raft {
-    /// Makes the leader step down in its own term, without a successor, and notifies the other
-    /// voters. Learners elect nobody, and there may be a thousand of them.
-    ///
-    /// The thesis (§6.2) lets it fall silent, and the followers wait for a full election timeout.
-    /// With the notice they campaign early. To avoid a split vote each gets a rank, the most
-    /// up-to-date voter 0, and waits accordingly.
-    ///
-    /// * S1. The notice is a hint, like a broken connection: it shortens the election timeout and
-    ///   lets pre-votes pass. Losing or repeating it does no harm. The receiver ignores it for
-    ///   another term, or from a node that it does not follow.
-    /// * S2. A promise for a lease holds as long as it would without it.
-    pub(super) fn step_down(&mut self, now: Time, cause: Cause) {
-        let mut voters: Vec<NodeId> = self.voters.except(self.me).collect();
-        if let RaftState::Leader(state) = &self.state {
-            let progress = |node: &NodeId| state.followers.get(node);
-            voters.sort_by_key(|node| {
-                Reverse(progress(node).map(|it| (it.matched, it.last_contact)))
-            });
-        }
-        let term = self.term;
-        for (to, rank) in voters.into_iter().zip(0..) {
-            self.send(to, Message::LeaderStepDown(LeaderStepDown { term, rank }));
-        }
-        self.become_follower(now, term, None, cause);
-    }
-
-    pub(super) fn on_leader_step_down(
-        &mut self,
-        now: Time,
-        from: NodeId,
-        message: &LeaderStepDown,
-    ) {
-        if message.term != self.term || self.leader != Some(from) || from == self.me {
-            return;
-        }
-        self.expedite_election(now, Cause::LeaderSteppedDown, message.rank);
-        self.leader = None;
-        self.announce();
-    }
-}
-
-/// The election timeout is at least this multiple of the longest recent delay. Delays have a long
-/// tail: the next one may be several times as long as all before.
-const MARGIN: u32 = 4;
-/// The longest timeout that delays can lead to. With 0.75-1.5 s a machine must stop for 750 ms
-/// to cause an election. What takes even longer is an outage and no delay.
-const TIMEOUT_MAX: Duration = Duration::from_millis(1500);
-/// A delay is remembered for one to two windows.
-const WINDOW: Duration = Duration::from_secs(5);
-
-/// The longest recent delay that the node has measured. Election timeouts grow with it.
-///
-/// 150-300 ms suit a machine that runs its processes when they are due. Where five debug builds
-/// share two cores with a compiler, heartbeats of a healthy leader come hundreds of milliseconds
-/// late, and a fixed timeout elects another leader each time.
-///
-/// A *delay* is how much later than due something happened: a tick, after its deadline (then this
-/// machine starves); a heartbeat, after the last one and its interval (then the leader's machine
-/// does, or the network); for a leader, the answers of a majority in the same way; a vote that
-/// missed its election, after the campaign began. The node keeps the longest delay of the last
-/// 5-10 s, and no timeout is shorter than [`MARGIN`] times that.
-///
-/// An example with timeouts of 150-300 ms and a heartbeat every 50 ms:
-///
-/// 1. Heartbeats arrive every 52 ms. The delay is 2 ms, which changes nothing.
-/// 2. A compiler starts. A heartbeat arrives 130 ms after the last one: 80 ms late. From now on
-///    timeouts are at least 4 · 80 = 320 ms, drawn from 320-640 ms.
-/// 3. The process does not run for half a second. Its timeout of 400 ms fires 150 ms late, which
-///    raises the least timeout to 600 ms. 550 ms of silence are less, so the node waits on instead
-///    of campaigning, and finds the leader's heartbeats in its inbox.
-/// 4. The compiler ends. 5-10 s later timeouts are drawn from 150-300 ms again.
-///
-/// * J1. A timeout is never shorter than configured, nor longer than [`TIMEOUT_MAX`] unless it is
-///   configured so.
-/// * J2. A gap between messages counts only once it has ended. An open gap may be a failure, and
-///   counting it would extend the timeout just when it is needed.
-/// * J3. Delays postpone a node's own campaign, not its vote for another node. Otherwise a follower
-///   that paused seconds ago would keep a healthy one from replacing a leader that hangs.
-/// * J4. Delays do not extend the lease of a leader (`reads`).
-/// * J5. Late answers count only if the leader is new, its own disk is slow as well, or its
-///   timeouts are extended already. Otherwise its own network may have failed, and it steps down
-///   after the configured time. If all links are bad, its successor is new, and stays.
-/// * J6. A slow sync of the own disk counts only while no leader is known. It makes no heartbeat
-///   late, but a voter would otherwise campaign against a candidate that waits for its vote.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Jitter {
-    /// In the present window.
-    longest: Duration,
-    /// In the window before it.
-    longest_before: Duration,
-    window_start: Time,
-    /// When the last message of the leader arrived.
-    last_contact: Option<(Term, Time)>,
-    /// Until when late answers to this node count in any case (J5).
-    answers_count_until: Time,
-    /// For how long no majority had answered when this node sent its last heartbeat.
-    quorum_silence: Duration,
-    /// Where its log ended then.
-    last_index: LogIndex,
-    /// The campaign of this node whose votes are timed, and when it began.
-    campaign: Option<(Term, Time)>,
-    /// When the last slow sync was reported, and how long it had taken (J6).
-    slow_sync: Option<(Time, Duration)>,
-}
-
-impl Jitter {
-    /// Something happened `delay` later than due.
-    pub(super) fn on_delay(&mut self, now: Time, delay: Duration) {
-        if delay > TIMEOUT_MAX {
-            return;
-        }
-        let age = now.since(self.window_start);
-        if age >= WINDOW {
-            self.longest_before = match age < WINDOW * 2 {
-                true => self.longest,
-                false => Duration::ZERO,
-            };
-            self.longest = Duration::ZERO;
-            self.window_start = now;
-        }
-        self.longest = self.longest.max(delay);
-    }
-
-    pub(super) fn on_slow_sync(&mut self, now: Time, took: Duration) {
-        self.slow_sync = Some((now, took));
-    }
-
-    fn count_slow_sync(&mut self, now: Time) {
-        if let Some((_, took)) = self.slow_sync.take_if(|(at, _)| now.since(*at) < WINDOW) {
-            self.on_delay(now, took);
-        }
-    }
-
-    pub(super) fn on_elected(&mut self, now: Time) {
-        self.answers_count_until = now + WINDOW;
-        self.quorum_silence = Duration::ZERO;
-    }
-
-    /// A leader's disk is slow if it lacks entries from before the last heartbeat (J5).
-    pub(super) fn check_disk(&mut self, now: Time, durable: LogIndex, last_index: LogIndex) {
-        if durable < core::mem::replace(&mut self.last_index, last_index) {
-            self.answers_count_until = now + WINDOW;
-        }
-    }
-
-    /// This node sends a heartbeat, and no majority has answered it for `silence` (J2, J5).
-    pub(super) fn on_heartbeat(&mut self, now: Time, silence: Duration, config: &Config) {
-        let before = core::mem::replace(&mut self.quorum_silence, silence);
-        let counts = now < self.answers_count_until || self.extends_timeouts(now, config);
-        if counts && silence < before {
-            self.on_delay(now, before.saturating_sub(config.heartbeat_interval));
-        }
-    }
-
-    /// A message of the leader of `term` arrived.
-    pub(super) fn on_contact(&mut self, term: Term, at: Time, heartbeat_interval: Duration) {
-        if let Some((_, last)) = self.last_contact.filter(|(it, _)| *it == term) {
-            self.on_delay(at, at.since(last).saturating_sub(heartbeat_interval));
-        }
-        self.last_contact = Some((term, at));
-    }
-
-    /// This node campaigns in `term`. A slow vote arrives several campaigns later, so an earlier
-    /// one is kept as long as its votes can count as delays.
-    fn on_campaign(&mut self, now: Time, term: Term) {
-        let kept = self
-            .campaign
-            .filter(|(_, at)| now.since(*at) <= TIMEOUT_MAX);
-        self.campaign = kept.or(Some((term, now)));
-    }
-
-    /// How long ago this node began to campaign in `term`, if that campaign is timed.
-    fn since_campaign(&self, now: Time, term: Term) -> Option<Duration> {
-        let (timed, at) = self.campaign?;
-        (timed == term).then(|| now.since(at))
-    }
-
-    /// The longest recent delay.
-    pub(super) fn longest(&self, now: Time) -> Duration {
-        let age = now.since(self.window_start);
-        match () {
-            () if age >= WINDOW * 2 => Duration::ZERO,
-            () if age >= WINDOW => self.longest,
-            () => self.longest.max(self.longest_before),
-        }
-    }
-
-    fn extends_timeouts(&self, now: Time, config: &Config) -> bool {
-        self.longest(now) * MARGIN > config.election_timeout_min
-    }
-
-    /// How long to wait instead of `timeout`, which lies within the configured bounds.
-    pub(super) fn extend(&self, now: Time, timeout: Duration, config: &Config) -> Duration {
-        if !self.extends_timeouts(now, config) {
-            return timeout;
-        }
-        let scaled = |to: Duration, from: Duration| {
-            let nanos = timeout.as_nanos() * to.as_nanos() / from.as_nanos().max(1);
-            Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-        };
-        let wanted = scaled(self.longest(now) * MARGIN, config.election_timeout_min);
-        let most = scaled(TIMEOUT_MAX, config.election_timeout_max);
-        timeout.max(wanted.min(most))
     }
 }

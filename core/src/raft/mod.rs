@@ -33,17 +33,19 @@
 //! * I7. A snapshot covers committed entries only. Once it is durable, the node may drop the
 //!   entries up to its index and the records before it (log compaction, §5).
 //!
-//! Layout: `election` (roles, votes, timeouts), `eligibility` (of leaders and candidates),
-//! `replication` (the leader and its followers) over `progress` (what the leader knows of one
-//! follower), `configuration` (the voters change), `transfer` (of leadership; witnesses), `reads`
-//! (linearizable, with and without a lease), `log` (in memory), `snapshot` (taken, sent and
-//! installed), `storage` (the durable records, and what they tell after a restart), `bootstrap` (of
-//! a cluster, and of a node that has lost its disk); `message`, `notice`.
+//! Layout: `election` (roles, votes, timeouts) with `jitter` (timeouts grow with measured delays),
+//! `eligibility` (of leaders and candidates), `replication` (the leader and its followers) over
+//! `progress` (what the leader knows of one follower), `configuration` (the voters change),
+//! `transfer` (of leadership; witnesses), `reads` (linearizable, with and without a lease), `log`
+//! (in memory), `snapshot` (taken, sent and installed), `storage` (the durable records, and what
+//! they tell after a restart), `bootstrap` (of a cluster, and of a node that has lost its disk);
+//! `message`, `notice`.
 
 mod bootstrap;
 mod configuration;
 mod election;
 mod eligibility;
+mod jitter;
 mod log;
 mod message;
 mod notice;
@@ -64,8 +66,9 @@ use core::time::Duration;
 
 pub use bootstrap::Waiting;
 use bootstrap::{Bootstrap, Rebuild};
-use election::{Jitter, Votes};
+use election::Votes;
 use eligibility::Eligibility;
+use jitter::Jitter;
 use log::Log;
 pub use message::{
     Append, AppendOutcome, AppendReply, Entry, Heartbeat, InstallSnapshot, LeaderStepDown, Message,
