@@ -61,7 +61,38 @@ impl Votes {
     }
 }
 
+/// What recent events mean for this node's next campaign.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct ElectionHistory {
+    /// When the election timer was armed last: how long the silence has lasted when it fires.
+    quiet_since: Time,
+    /// Why this node campaigns before the timeout, if it does.
+    expedited_by: Option<Cause>,
+    /// Until then this node leaves the election to the voter whose pre-vote it has granted.
+    gives_way_until: Time,
+    /// The last pre-vote that came while this node had a leader: when, and from which node.
+    refused_pre_vote: Option<(Time, NodeId, PreVote)>,
+    /// The last term that is known to have begun with a leadership transfer.
+    transfer_term: Option<Term>,
+    /// Failed elections of this node in a row.
+    pub(super) attempts: u32,
+}
+
+impl ElectionHistory {
+    pub(super) fn starting_at(now: Time) -> ElectionHistory {
+        ElectionHistory {
+            quiet_since: now,
+            ..ElectionHistory::default()
+        }
+    }
+}
+
 impl Raft {
+    /// Whether the current term began with a leadership transfer. Only voters learn that.
+    pub(crate) fn is_term_by_transfer(&self) -> bool {
+        self.history.transfer_term == Some(self.term)
+    }
+
     /// The only voter need not wait for anybody, except, with leases, for the leader that has just
     /// removed itself and may still answer reads.
     pub(super) fn arm_first_election(&mut self, now: Time) {
@@ -74,8 +105,8 @@ impl Raft {
 
     /// Waits a newly drawn election timeout, if this node votes.
     pub(super) fn arm_election(&mut self, now: Time) {
-        self.quiet_since = now;
-        self.expedited_by = None;
+        self.history.quiet_since = now;
+        self.history.expedited_by = None;
         self.draw_election_timeout(now);
     }
 
@@ -84,7 +115,7 @@ impl Raft {
             let (config, random) = (&self.config, &mut self.random);
             let drawn = random.span(config.election_timeout_min, config.election_timeout_max);
             let timeout = self.extended(now, drawn) + self.election_delay();
-            self.election.set(self.quiet_since + timeout);
+            self.election.set(self.history.quiet_since + timeout);
         }
     }
 
@@ -98,16 +129,13 @@ impl Raft {
             self.jitter.count_slow_sync(now);
         }
         let least = self.extended(now, self.config.election_timeout_min);
-        let is_early = now.since(self.quiet_since) < least;
-        if is_early && self.expedited_by.is_none() && !self.voters.is_only(self.me) {
+        let silence = now.since(self.history.quiet_since);
+        if silence < least && self.history.expedited_by.is_none() && !self.voters.is_only(self.me) {
             // Delays have grown since the timeout was drawn, perhaps with this very tick.
             return self.draw_election_timeout(now);
         }
         let cause = match &self.state {
-            RaftState::Follower => {
-                let silence = Cause::Silence(now.since(self.quiet_since));
-                self.expedited_by.unwrap_or(silence)
-            }
+            RaftState::Follower => self.history.expedited_by.unwrap_or(Cause::Silence(silence)),
             RaftState::Candidate(votes) if !votes.is_granted_by(self.me) => {
                 // The candidate's own vote is not durable yet. The vote of a new term would only
                 // queue after it.
@@ -129,7 +157,7 @@ impl Raft {
         }
         let has_leader = self.has_leader_contact(now);
         if has_leader {
-            self.refused_pre_vote = Some((now, from, ask.clone()));
+            self.history.refused_pre_vote = Some((now, from, ask.clone()));
         }
         let granted = ask.term > self.term
             && !has_leader
@@ -142,11 +170,11 @@ impl Raft {
             let log_end = (self.log.last_index(), self.log.last_term());
             votes.gives_way |= (ask.last_index, ask.last_term) != log_end || from < self.me;
         }
-        if granted && self.expedited_by == Some(Cause::LeaderDown) {
+        if granted && self.history.expedited_by == Some(Cause::LeaderDown) {
             // The rival sends `Vote` only once its own vote is durable. A campaign that began
             // meanwhile would split the vote.
-            self.gives_way_until = now + self.turn();
-            self.election.postpone(self.gives_way_until);
+            self.history.gives_way_until = now + self.turn();
+            self.election.postpone(self.history.gives_way_until);
         }
         let term = if granted { ask.term } else { self.term };
         self.send(from, Message::PreVoteReply(PreVoteReply { term, granted }));
@@ -161,7 +189,8 @@ impl Raft {
     /// enough for the voters to make their votes durable, so that the rival can still win.
     fn campaign_again_soon(&mut self, now: Time) {
         let pause = self.config.election_timeout_min / 6;
-        let syncs = self.jitter.longest(now).max(now.since(self.quiet_since)) * 2;
+        let waited = now.since(self.history.quiet_since);
+        let syncs = self.jitter.longest(now).max(waited) * 2;
         let earliest = pause.max(syncs);
         self.campaign_within(now, Cause::ElectionLost, (earliest, earliest + pause));
     }
@@ -197,7 +226,7 @@ impl Raft {
             self.adopt_term(now, ask.term);
         }
         if ask.by_transfer && counts {
-            self.transfer_term = Some(self.term);
+            self.history.transfer_term = Some(self.term);
         }
         let is_free = self.vote.is_none() && self.leader.is_none();
         let granted = counts
@@ -230,7 +259,8 @@ impl Raft {
         votes.record(from, reply.granted);
         if from == self.me {
             // The request leaves only now, and the others' disks may take as long.
-            self.jitter.on_delay(now, now.since(self.quiet_since));
+            let took = now.since(self.history.quiet_since);
+            self.jitter.on_delay(now, took);
             self.arm_election(now);
         }
         self.count_votes(now);
@@ -283,7 +313,7 @@ impl Raft {
     /// give way for it: the first answers may have made the other voter give up.
     pub(super) fn on_leader_down(&mut self, now: Time) {
         self.last_contact = None;
-        if let Some((at, from, ask)) = self.refused_pre_vote.take()
+        if let Some((at, from, ask)) = self.history.refused_pre_vote.take()
             && now.since(at) < self.turn()
         {
             self.on_pre_vote(now, from, ask);
@@ -294,15 +324,15 @@ impl Raft {
     /// After a broken connection, the pause leaves time to reconnect. A leader whose address
     /// refuses connections needs none.
     pub(super) fn on_connection_refused(&mut self, now: Time, node: NodeId) {
-        if self.leader == Some(node) && self.expedited_by == Some(Cause::LeaderDown) {
+        if self.leader == Some(node) && self.history.expedited_by == Some(Cause::LeaderDown) {
             self.campaign_within(now, Cause::LeaderDown, (Duration::ZERO, self.turn() / 10));
         }
     }
 
     /// Draws the time of the next campaign, if that is sooner than the election timeout.
     fn campaign_within(&mut self, now: Time, cause: Cause, (low, high): (Duration, Duration)) {
-        self.expedited_by = Some(cause);
-        let from = now.max(self.gives_way_until);
+        self.history.expedited_by = Some(cause);
+        let from = now.max(self.history.gives_way_until);
         let at = from + self.random.span(low, high) + self.election_delay();
         let at = self.no_vote_until.map_or(at, |until| until.max(at));
         self.election.expedite(at);
@@ -364,7 +394,7 @@ impl Raft {
             self.last_contact = None;
         }
         if leader.is_some() {
-            self.attempts = 0;
+            self.history.attempts = 0;
         }
         if matches!(self.state, RaftState::Learner | RaftState::Follower) {
             return self.announce();
@@ -455,7 +485,7 @@ impl Raft {
     pub(super) fn become_candidate(&mut self, now: Time, cause: Cause, by_transfer: bool) {
         self.stats.elections_started += 1;
         self.term = self.term.next();
-        self.transfer_term = by_transfer.then_some(self.term);
+        self.history.transfer_term = by_transfer.then_some(self.term);
         self.jitter.on_campaign(now, self.term);
         self.vote = Some(self.me);
         self.persist_hard_state();
@@ -483,8 +513,8 @@ impl Raft {
         let (RaftState::PreCandidate(votes) | RaftState::Candidate(votes)) = &self.state else {
             return;
         };
-        self.attempts = self.attempts.saturating_add(1);
-        if !self.attempts.is_power_of_two() {
+        self.history.attempts = self.history.attempts.saturating_add(1);
+        if !self.history.attempts.is_power_of_two() {
             return;
         }
         let term = match matches!(self.state, RaftState::Candidate(_)) {
@@ -493,7 +523,7 @@ impl Raft {
         };
         self.note(Notice::ElectionRepeated {
             term,
-            attempts: self.attempts,
+            attempts: self.history.attempts,
             granted: votes.count(true),
             refused: votes.count(false),
         });

@@ -66,7 +66,7 @@ use core::time::Duration;
 
 pub use bootstrap::Waiting;
 use bootstrap::{Bootstrap, Rebuild};
-use election::Votes;
+use election::{ElectionHistory, Votes};
 use eligibility::Eligibility;
 use jitter::Jitter;
 use log::Log;
@@ -80,6 +80,7 @@ use reads::PendingReads;
 pub use reads::Unconfirmed;
 use replication::LeaderState;
 use serde::{Deserialize, Serialize};
+use snapshot::Compaction;
 pub use snapshot::{Assembly, SNAPSHOT_BYTES_MAX, Snapshot, SnapshotMeta, SnapshotPart};
 pub(crate) use storage::RECORD_BYTES;
 pub use storage::{Record, Recovered};
@@ -422,8 +423,6 @@ pub struct Raft {
     config: Config,
     /// A follower's window has `appends_in_flight_max` slots of this many bytes.
     slot_bytes: usize,
-    /// How long a follower's read may wait behind a backlog.
-    read_wait_max: Duration,
     me: NodeId,
     /// The voters in force: the last ones in the log, committed or not (thesis §4.1).
     voters: Voters,
@@ -436,12 +435,7 @@ pub struct Raft {
     snapshot: Option<Snapshot>,
     /// A leader's snapshot, as far as it has arrived.
     assembly: Option<Assembly>,
-    /// Bytes of the entries that were committed since the last snapshot.
-    bytes_since_snapshot: usize,
-    /// A snapshot is asked for and not there yet.
-    is_snapshot_pending: bool,
-    /// The last snapshot that was due was too large.
-    was_snapshot_too_large: bool,
+    compaction: Compaction,
     commit: LogIndex,
     /// The highest commit index that the latest leader has named.
     leader_commit: LogIndex,
@@ -454,16 +448,7 @@ pub struct Raft {
     /// With leases: until when this node elects nobody.
     no_vote_until: Option<Time>,
     election: Timer,
-    /// When the election timer was armed last: how long the silence has lasted when it fires.
-    quiet_since: Time,
-    /// Why this node campaigns before the timeout, if it does.
-    expedited_by: Option<Cause>,
-    /// Until then this node leaves the election to the voter whose pre-vote it has granted.
-    gives_way_until: Time,
-    /// The last pre-vote that came while this node had a leader: when, and from which node.
-    refused_pre_vote: Option<(Time, NodeId, PreVote)>,
-    /// The last term that is known to have begun with a leadership transfer.
-    transfer_term: Option<Term>,
+    history: ElectionHistory,
     /// Measured delays, which extend all election timeouts.
     jitter: Jitter,
     /// Nodes that have connected and not died since: the leader replicates to them, voters or not.
@@ -478,8 +463,6 @@ pub struct Raft {
     draining: BTreeSet<NodeId>,
     /// What the last [`Output::Changed`] reported.
     announced: SoftState,
-    /// Failed elections of this node in a row.
-    attempts: u32,
     /// Set while this node may have lost its votes and entries with its disk. It does not vote
     /// then.
     rebuild: Option<Rebuild>,
@@ -558,7 +541,6 @@ impl Raft {
         };
         let mut raft = Raft {
             slot_bytes: config.bytes_per_append_max.max(1),
-            read_wait_max: Duration::ZERO,
             config,
             me,
             voters,
@@ -569,9 +551,7 @@ impl Raft {
             log,
             snapshot: recovered.snapshot,
             assembly: None,
-            bytes_since_snapshot: 0,
-            is_snapshot_pending: false,
-            was_snapshot_too_large: false,
+            compaction: Compaction::default(),
             commit,
             leader_commit: LogIndex(0),
             uncommitted_bytes: 0,
@@ -580,11 +560,7 @@ impl Raft {
             last_contact: None,
             no_vote_until: None,
             election: Timer::default(),
-            quiet_since: now,
-            expedited_by: None,
-            gives_way_until: Time::ZERO,
-            refused_pre_vote: None,
-            transfer_term: None,
+            history: ElectionHistory::starting_at(now),
             jitter: Jitter::default(),
             reachable: IdSet::default(),
             unconnected: IdSet::default(),
@@ -592,7 +568,6 @@ impl Raft {
             leaving: BTreeSet::new(),
             draining: BTreeSet::new(),
             announced,
-            attempts: 0,
             rebuild,
             bootstrap: recovered.is_new.then(Bootstrap::default),
             initial_voters,
@@ -623,9 +598,7 @@ impl Raft {
             Input::SendCommit { to } => self.on_send_commit(to),
             Input::TakeSnapshot => self.on_take_snapshot(),
             Input::Compact { index, state } => self.on_compact(index, state),
-            Input::SnapshotRefused => {
-                (self.is_snapshot_pending, self.was_snapshot_too_large) = (false, true)
-            }
+            Input::SnapshotRefused => self.on_snapshot_refused(),
             Input::Install {
                 from,
                 round,
@@ -704,17 +677,6 @@ impl Raft {
     #[must_use]
     pub const fn last_contact(&self) -> Option<Time> {
         self.last_contact
-    }
-
-    /// Whether the current term began with a leadership transfer. Only voters learn that.
-    pub(crate) fn is_term_by_transfer(&self) -> bool {
-        self.transfer_term == Some(self.term)
-    }
-
-    /// Whether the last snapshot was refused as too large, so that the log grows.
-    #[must_use]
-    pub fn was_snapshot_too_large(&self) -> bool {
-        self.was_snapshot_too_large
     }
 
     /// When each other node last asked this leader to renew its lease.
@@ -829,19 +791,14 @@ impl Raft {
         self.stats
     }
 
-    /// Resets the counters, the measured delays and the random stream, so that the state explorer
-    /// can compare machines. With a fixed election timeout, two machines that are equal after this
-    /// call behave alike.
+    /// Resets the counters, the measured delays, the history of elections and the random stream, so
+    /// that the state explorer can compare machines. With a fixed election timeout, two machines
+    /// that are equal after this call behave alike.
     pub fn forget_past(&mut self, random: Random) {
         self.stats = Stats::default();
-        self.quiet_since = Time::ZERO;
-        self.expedited_by = None;
-        self.gives_way_until = Time::ZERO;
-        // The explorer repeats messages at any time, which covers the late answer.
-        self.refused_pre_vote = None;
-        self.transfer_term = None;
         self.jitter = Jitter::default();
-        self.attempts = 0;
+        // The explorer repeats messages at any time, which covers the late answer to a pre-vote.
+        self.history = ElectionHistory::default();
         self.random = random;
     }
 

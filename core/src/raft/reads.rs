@@ -393,7 +393,7 @@ impl PendingRead {
 ///   The leader takes each request for a renewal as granted. So a node whose answers or entries
 ///   all come too late would otherwise keep an exclusive role that it cannot serve.
 /// * F4. A confirmed read of the host waits on while entries or a snapshot are on their way, up to
-///   `read_wait_max`. A new read would get a later index, so at a steady lag none would succeed.
+///   `wait_max`. A new read would get a later index, so at a steady lag none would succeed.
 ///
 /// Deliberately absent: a second request when no answer comes. The host repeats a refused read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -405,6 +405,8 @@ pub(super) struct PendingReads {
     open: VecDeque<PendingRead>,
     /// A read for a lease has timed out, and no test has passed since (F3).
     is_late: bool,
+    /// How long a read may wait behind a backlog (F4).
+    wait_max: Duration,
 }
 
 impl PendingReads {
@@ -419,7 +421,7 @@ impl PendingReads {
 impl Raft {
     /// Lets a confirmed read wait this long in all for entries that are on their way (F4).
     pub(crate) fn set_read_wait_max(&mut self, wait: Duration) {
-        self.read_wait_max = wait;
+        self.pending_reads.wait_max = wait;
     }
 
     fn ask_leader(&mut self, now: Time, leader: NodeId, ticket: Ticket) {
@@ -505,8 +507,8 @@ impl Raft {
             && let Some(mut read) = self.pending_reads.open.pop_front()
         {
             read.due = now + self.config.election_timeout_max * READ_TIMEOUT_FACTOR;
-            if mem::take(&mut read.is_behind_backlog) && read.due <= read.came + self.read_wait_max
-            {
+            let may_wait = read.due <= read.came + self.pending_reads.wait_max;
+            if mem::take(&mut read.is_behind_backlog) && may_wait {
                 self.pending_reads.open.push_back(read);
                 continue;
             }

@@ -510,7 +510,7 @@ impl Raft {
         self.election.stop();
         self.leader = Some(self.me);
         self.last_contact = None;
-        self.attempts = 0;
+        self.history.attempts = 0;
         self.change_state(RaftState::Leader(Box::new(state)), Cause::VotesWon);
         let uncommitted = self.log.entries_from(self.commit.next());
         self.uncommitted_bytes = uncommitted.iter().map(log::size_of).sum();
@@ -712,9 +712,10 @@ impl Raft {
             let bytes = log::size_of(entry);
             self.commit = entry.index;
             self.stats.entries_committed += 1;
-            self.bytes_since_snapshot = self.bytes_since_snapshot.saturating_add(bytes);
             self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(bytes);
-            if self.bytes_since_snapshot >= threshold && self.begin_snapshot() {
+            let since_snapshot = &mut self.compaction.bytes_since_snapshot;
+            *since_snapshot = since_snapshot.saturating_add(bytes);
+            if *since_snapshot >= threshold && self.begin_snapshot() {
                 self.out.push(Output::Committed { up_to: self.commit });
                 self.out.push(Output::SnapshotDue { index: self.commit });
             }

@@ -189,6 +189,17 @@ const REFUSED_BYTES: usize = 16 << 20;
 /// Bytes of entries before a snapshot that may stay in memory; twice its threshold if that is more.
 const KEPT_BYTES: usize = 64 << 20;
 
+/// When the next snapshot is due.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Compaction {
+    /// Bytes of the entries that were committed since the last snapshot.
+    pub(super) bytes_since_snapshot: usize,
+    /// A snapshot is asked for and not there yet.
+    is_pending: bool,
+    /// The last snapshot that was due was too large.
+    was_too_large: bool,
+}
+
 /// Log compaction: the state takes the place of its beginning (Raft thesis §5.1).
 ///
 /// A snapshot is due after `snapshot_bytes` of entries, counted from the last one, and never within
@@ -206,11 +217,17 @@ impl Raft {
     /// After how many bytes of committed entries the next snapshot is due.
     pub(super) fn snapshot_threshold(&self) -> usize {
         let last = self.snapshot.as_ref().map_or(0, |it| it.state().len());
-        let retry = REFUSED_BYTES * usize::from(self.was_snapshot_too_large);
+        let retry = REFUSED_BYTES * usize::from(self.compaction.was_too_large);
         let least = self.config.snapshot_bytes.max(last).max(retry);
         // By position: the ids may have a pattern.
         let eighths = self.voters.now().range(..self.me).count() % 8;
         least.saturating_add(least / 8 * eighths)
+    }
+
+    /// Whether the last snapshot was refused as too large, so that the log grows.
+    #[must_use]
+    pub fn was_snapshot_too_large(&self) -> bool {
+        self.compaction.was_too_large
     }
 
     /// The last entry that the last snapshot covers; 0 without a snapshot.
@@ -228,17 +245,22 @@ impl Raft {
 
     /// Whether a snapshot is due from now on: none is yet, and the voters do not change.
     pub(super) fn begin_snapshot(&mut self) -> bool {
-        let is_due = !self.is_snapshot_pending && !self.log.voters_at(self.commit).1.is_joint();
+        let is_due = !self.compaction.is_pending && !self.log.voters_at(self.commit).1.is_joint();
         if is_due {
-            self.is_snapshot_pending = true;
-            self.bytes_since_snapshot = 0;
+            self.compaction.is_pending = true;
+            self.compaction.bytes_since_snapshot = 0;
         }
         is_due
     }
 
+    /// The state that was asked for is too large for a snapshot.
+    pub(super) fn on_snapshot_refused(&mut self) {
+        (self.compaction.is_pending, self.compaction.was_too_large) = (false, true);
+    }
+
     /// Makes a snapshot of the state as of `index`, and compacts the log.
     pub(super) fn on_compact(&mut self, index: LogIndex, state: Payload) {
-        (self.is_snapshot_pending, self.was_snapshot_too_large) = (false, false);
+        (self.compaction.is_pending, self.compaction.was_too_large) = (false, false);
         let last = self.snapshot_index();
         let term = self.log.term_at(index).filter(|_| index <= self.commit);
         let (Some(term), true) = (term, index > last) else {
@@ -353,8 +375,7 @@ impl Raft {
         self.log = Log::after(snapshot.meta(), Vec::new());
         self.commit = index;
         self.answer_pending_reads();
-        (self.bytes_since_snapshot, self.is_snapshot_pending) = (0, false);
-        self.was_snapshot_too_large = false;
+        self.compaction = Compaction::default();
         self.persist_snapshot(&snapshot);
         self.snapshot = Some(snapshot);
         self.conclude_rebuild(now);
