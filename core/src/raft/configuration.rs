@@ -73,31 +73,18 @@ impl Raft {
             let why = Rejection::LearnerNotReady;
             return self.out.push(Output::Rejected { data, why });
         }
-        let timeout = self.config.election_timeout_max;
-        let is_reachable = |it: &Progress| it.is_reachable(now, timeout);
-        // A follower rejects an append without a sync, so only a match shows that it keeps up.
-        let is_ready =
-            |it: &Progress| is_reachable(it) && !it.is_disconnected && !it.is_catching_up();
-        match self.check_change(now, change) {
-            Ok(joint) if !is_forced && !self.has_new_majority(&joint, is_reachable) => {
-                let why = ChangeRefused::NoMajority;
-                self.out.push(Output::ChangeRefused { data, why });
-            }
-            Ok(joint) => {
-                let is_safe = self.has_new_majority(&joint, is_ready);
-                if !(is_forced || is_safe && self.test_disks(now, &joint)) {
-                    // The majority needs a voter that catches up, has just lost its connection, or
-                    // lacks a recent entry. The change is proposed again until that voter is ready
-                    // or unreachable.
-                    let why = Rejection::VoterNotReady;
-                    return self.out.push(Output::Rejected { data, why });
-                }
-                self.stats.voter_changes += 1;
-                self.append_own(now, data, Some(joint));
-                self.stream_to_all();
-            }
-            Err(why) => self.out.push(Output::ChangeRefused { data, why }),
+        let joint = match self.check_change(now, change, is_forced) {
+            Ok(joint) => joint,
+            Err(why) => return self.out.push(Output::ChangeRefused { data, why }),
+        };
+        if !is_forced && !self.is_new_majority_ready(now, &joint.settled()) {
+            // The change is proposed again until the voters are ready or unreachable.
+            let why = Rejection::VoterNotReady;
+            return self.out.push(Output::Rejected { data, why });
         }
+        self.stats.voter_changes += 1;
+        self.append_own(now, data, Some(joint));
+        self.stream_to_all();
     }
 
     /// Whether this command repeats the change that is under way.
@@ -127,8 +114,13 @@ impl Raft {
         is_deferred
     }
 
-    /// The joint state that the change begins with, if it may begin now.
-    fn check_change(&self, now: Time, change: &VoterChange) -> Result<Voters, ChangeRefused> {
+    /// The joint state that the change begins with, if it may begin now (I1, I4, I5, I6).
+    fn check_change(
+        &self,
+        now: Time,
+        change: &VoterChange,
+        is_forced: bool,
+    ) -> Result<Voters, ChangeRefused> {
         let RaftState::Leader(state) = &self.state else {
             return Err(ChangeRefused::Pending);
         };
@@ -154,42 +146,40 @@ impl Raft {
                 return Err(ChangeRefused::Behind(*node));
             }
         }
-        Ok(self.voters.changing_to(next))
+        let joint = self.voters.changing_to(next);
+        let is_reachable = |it: &Progress| it.is_reachable(now, timeout);
+        match is_forced || state.reached(&joint.settled(), (self.me, true), is_reachable) {
+            true => Ok(joint),
+            false => Err(ChangeRefused::NoMajority),
+        }
     }
 
-    /// Whether this leader and the followers that count are a majority of the new voters (I5).
-    fn has_new_majority(&self, joint: &Voters, counts: impl Fn(&Progress) -> bool) -> bool {
-        let RaftState::Leader(state) = &self.state else {
-            return false;
-        };
-        state.reached(&joint.settled(), (self.me, true), counts)
-    }
-
-    /// Whether the new voters can spare one, or a majority of them has stored a recent entry (I7).
-    /// Appends such an entry if there is none.
-    fn test_disks(&mut self, now: Time, joint: &Voters) -> bool {
-        let (new, next) = (joint.settled(), self.log.last_index().next());
+    /// Whether a majority of the `new` voters keeps up and is connected. Unless they can spare one,
+    /// a majority must also have stored a recent entry (I7), which this appends if there is none.
+    fn is_new_majority_ready(&mut self, now: Time, new: &Voters) -> bool {
         let RaftState::Leader(state) = &mut self.state else {
             return false;
         };
         let timeout = self.config.election_timeout_max;
-        let answers = |node| {
-            state
-                .followers
-                .get(&node)
-                .is_some_and(|it| it.is_reachable(now, timeout))
-        };
+        let is_reachable = |it: &Progress| it.is_reachable(now, timeout);
+        // A follower rejects an append without a sync, so only a match shows that it keeps up.
+        let is_ready =
+            |it: &Progress| is_reachable(it) && !it.is_disconnected && !it.is_catching_up();
+        if !state.reached(new, (self.me, true), is_ready) {
+            return false;
+        }
+        let answers = |node| state.followers.get(&node).is_some_and(is_reachable);
         if new.now().len() > 2 && new.except(self.me).all(answers) {
             return true;
         }
         let (index, until) = state.disk_test;
         if now >= until {
-            state.disk_test = (next, now + RETRY_MAX);
+            state.disk_test = (self.log.last_index().next(), now + RETRY_MAX);
             self.append_own(now, Payload::default(), None);
             self.stream_to_all();
             return false;
         }
-        let has_passed = state.reached(&new, (self.me, state.matched), |it| it.matched) >= index;
+        let has_passed = state.reached(new, (self.me, state.matched), |it| it.matched) >= index;
         if has_passed {
             state.disk_test.1 = now;
         }
@@ -267,11 +257,8 @@ impl Raft {
         };
         let last = self.log.last_index();
         let is_ready = |node, it: &Progress| self.may_take_over(node) && it.matched == last;
-        let target = state
-            .followers
-            .iter()
-            .find(|(node, it)| is_ready(*node, it));
-        let target = target.map(|(node, _)| node);
+        let target = state.followers.iter().find(|(to, it)| is_ready(*to, it));
+        let target = target.map(|(to, _)| to);
         self.note(Notice::Removed { term: self.term });
         let Some(to) = target else {
             return self.step_down(now, Cause::VoterRemoved);
