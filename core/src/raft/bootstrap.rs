@@ -437,7 +437,7 @@ impl Raft {
         if rebuild.is_demotion_committed {
             return false;
         }
-        let is_old = term < self.term || self.is_second_leader(from, term) || from == self.me;
+        let is_old = term < self.term || self.is_conflicting_leader(from, term);
         if is_old || !self.is_eligible(now, from, term) {
             return true;
         }

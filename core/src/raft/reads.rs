@@ -50,6 +50,34 @@ const READ_TIMEOUT_FACTOR: u32 = 4;
 /// The holder of a role may lag by this many heartbeat intervals, and not by twice as many.
 const HOLDER_LAG_HEARTBEATS: u64 = 200;
 
+/// Why a read is not confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+pub enum Unconfirmed {
+    /// Nobody is known to lead.
+    #[error("no leader is known")]
+    NoLeader,
+    /// The leader changed or stepped down.
+    #[error("the leader changed")]
+    LeaderChanged,
+    /// The connection to the leader broke.
+    #[error("the connection to the leader broke")]
+    ConnectionLost,
+    /// The leader that was asked has stepped down, or too many reads wait there, or it could not
+    /// confirm this one in time.
+    #[error("the leader could not confirm it")]
+    ByLeader,
+    /// It was not confirmed in time, or what it must see was not applied here in time.
+    #[error("it took too long")]
+    Late,
+    /// Too many reads wait here.
+    #[error("too many reads are waiting")]
+    TooManyReads,
+    /// Another node leads, and may be asked only once the feature level that brings this is in
+    /// force.
+    #[error("the feature level in force lets only the leader answer")]
+    Level,
+}
+
 /// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Reader {
@@ -183,7 +211,8 @@ impl Raft {
         if state.reads.is_empty() {
             return;
         }
-        let confirmed = state.answered_by_quorum(self.me, &self.voters);
+        // The last round that a majority, the leader included, has answered.
+        let confirmed = state.reached(&self.voters, (self.me, u64::MAX), |it| it.answered);
         while let Some(Read { reader, asked, .. }) = state.reads.front().copied()
             && let Some((round, index)) = asked
             && round < confirmed
@@ -286,7 +315,7 @@ pub(super) fn withholds_votes_ms(config: &Config) -> u32 {
 }
 
 /// How long a lease lasts on the leader's clock; none without leases.
-fn span(config: &Config) -> Option<Duration> {
+fn lease_span(config: &Config) -> Option<Duration> {
     let drift = u64::from(config.lease_drift_ppm);
     if drift == 0 {
         return None;
@@ -300,7 +329,7 @@ fn span(config: &Config) -> Option<Duration> {
 impl Raft {
     /// Whether the leader lease is valid, so that a read needs no round trip.
     fn has_lease(&self, now: Time) -> bool {
-        let (RaftState::Leader(state), Some(span)) = (&self.state, span(&self.config)) else {
+        let (RaftState::Leader(state), Some(span)) = (&self.state, lease_span(&self.config)) else {
             return false;
         };
         let span = match mutant!(LeaseOutlivesPromise) {
@@ -324,34 +353,6 @@ impl Raft {
     pub(super) fn withholds_votes(&self, now: Time) -> bool {
         self.no_vote_until.is_some_and(|until| now < until)
     }
-}
-
-/// Why a read is not confirmed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-pub enum Unconfirmed {
-    /// Nobody is known to lead.
-    #[error("no leader is known")]
-    NoLeader,
-    /// The leader changed or stepped down.
-    #[error("the leader changed")]
-    LeaderChanged,
-    /// The connection to the leader broke.
-    #[error("the connection to the leader broke")]
-    ConnectionLost,
-    /// The leader that was asked has stepped down, or too many reads wait there, or it could not
-    /// confirm this one in time.
-    #[error("the leader could not confirm it")]
-    ByLeader,
-    /// It was not confirmed in time, or what it must see was not applied here in time.
-    #[error("it took too long")]
-    Late,
-    /// Too many reads wait here.
-    #[error("too many reads are waiting")]
-    TooManyReads,
-    /// Another node leads, and may be asked only once the feature level that brings this is in
-    /// force.
-    #[error("the feature level in force lets only the leader answer")]
-    Level,
 }
 
 /// A read of this node that the leader was asked about.

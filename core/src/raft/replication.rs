@@ -57,6 +57,8 @@ use crate::voters::Voters;
 const LEARNERS_PER_HEARTBEAT: usize = 10;
 /// Heartbeats overtake appends with at least this many bytes of entries.
 const LONG_BYTES: usize = 4096;
+/// The longest time without a majority that delays can lead a leader to wait for.
+const QUORUM_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// The state of a leader, for one term.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -131,11 +133,6 @@ impl LeaderState {
             Some((answered + timeout).max(syncing.min(answered + QUORUM_TIMEOUT_MAX)))
         };
         self.reached(voters, (me, Some(now + timeout)), counts_until)
-    }
-
-    /// The last message that a majority, the leader included, has answered.
-    pub(super) fn answered_by_quorum(&self, me: NodeId, voters: &Voters) -> u64 {
-        self.reached(voters, (me, u64::MAX), |it| it.answered)
     }
 }
 
@@ -299,13 +296,51 @@ pub(super) fn learner_turns(config: &Config, others: usize) -> u32 {
     turns.max(config.learner_heartbeat_divisor).max(1)
 }
 
-// The leader's side: replication, commitment, heartbeats and the quorum check (Raft thesis §3.5,
-// §3.6.2, §6.2).
-
-/// The longest time without a majority that delays can lead a leader to wait for.
-const QUORUM_TIMEOUT_MAX: Duration = Duration::from_secs(1);
-
+/// The leader's side: replication, commitment, heartbeats and the quorum check (Raft thesis §3.5,
+/// §3.6.2, §6.2).
 impl Raft {
+    /// Becomes leader. Its first entry, without a command, lets everything before it be committed
+    /// (§3.6.2).
+    pub(super) fn become_leader(&mut self, now: Time, votes: &Votes) {
+        self.stats.leader_elections += 1;
+        self.jitter.on_elected(now);
+        let next = self.log.last_index().next();
+        let others = self.voters.iter().chain(self.reachable.keys());
+        let followers = others.filter(|node| *node != self.me).map(|node| {
+            let has_voted = votes.is_granted_by(node);
+            let mut progress = Progress::new(next, has_voted.then_some(now));
+            // Long messages of an earlier term may still wait in the connection.
+            progress.long_round = (has_voted || self.reachable.contains(&node)).then_some(0);
+            (node, progress)
+        });
+        let mut state = LeaderState {
+            followers: followers.collect(),
+            transfer_after: now,
+            ..LeaderState::default()
+        };
+        state.lease.on_heartbeat(state.round, now);
+        state.heartbeat.set(now + self.config.heartbeat_interval);
+        let quorum_timeout = self.config.election_timeout_max;
+        state.quorum_check.set(now + quorum_timeout);
+        self.election.stop();
+        self.leader = Some(self.me);
+        self.last_contact = None;
+        self.history.attempts = 0;
+        self.change_state(RaftState::Leader(Box::new(state)), Cause::VotesWon);
+        let uncommitted = self.log.entries_from(self.commit.next());
+        self.uncommitted_bytes = uncommitted.iter().map(log::size_of).sum();
+        let (data, voters) = match self.log.last_index() {
+            // From here on the log tells who votes, whatever a node's configuration says.
+            LogIndex(0) if !self.initial_voters.is_empty() => {
+                (self.bootstrap_entry.clone(), Some(self.voters.clone()))
+            }
+            LogIndex(0) => (self.bootstrap_entry.clone(), None),
+            _ => (Payload::default(), None),
+        };
+        self.append_own(now, data, voters);
+        self.for_each_follower(|context, to, progress| context.send(to, progress, true));
+    }
+
     pub(super) fn on_leader_tick(&mut self, now: Time) {
         self.check_quorum(now);
         self.check_transfer(now);
@@ -447,9 +482,7 @@ impl Raft {
             }
         }
         progress.on_answer(now, reply.round);
-        if self.note_leaving(from, reply.is_leaving) {
-            self.out.push(Output::LeavingChanged);
-        }
+        self.on_follower_leaving(from, reply.is_leaving);
         self.answer_reads();
         if matches!(reply.outcome, AppendOutcome::Matched { .. }) {
             self.on_matched(now, from);
@@ -481,49 +514,6 @@ impl Raft {
             let progress = followers.get_or_insert_with(node, new);
             context.send(node, progress, false);
         }
-    }
-
-    /// Becomes leader. Its first entry, without a command, lets everything before it be committed
-    /// (§3.6.2).
-    pub(super) fn become_leader(&mut self, now: Time, votes: &Votes) {
-        self.stats.leader_elections += 1;
-        self.jitter.on_elected(now);
-        let next = self.log.last_index().next();
-        let others = self.voters.iter().chain(self.reachable.keys());
-        let names = others.filter(|node| *node != self.me);
-        let followers = names.map(|node| {
-            let has_voted = votes.is_granted_by(node);
-            let mut progress = Progress::new(next, has_voted.then_some(now));
-            // Long messages of an earlier term may still wait in the connection.
-            progress.long_round = (has_voted || self.reachable.get(&node).is_some()).then_some(0);
-            (node, progress)
-        });
-        let mut state = LeaderState {
-            followers: followers.collect(),
-            transfer_after: now,
-            ..LeaderState::default()
-        };
-        state.lease.on_heartbeat(state.round, now);
-        state.heartbeat.set(now + self.config.heartbeat_interval);
-        let quorum_timeout = self.config.election_timeout_max;
-        state.quorum_check.set(now + quorum_timeout);
-        self.election.stop();
-        self.leader = Some(self.me);
-        self.last_contact = None;
-        self.history.attempts = 0;
-        self.change_state(RaftState::Leader(Box::new(state)), Cause::VotesWon);
-        let uncommitted = self.log.entries_from(self.commit.next());
-        self.uncommitted_bytes = uncommitted.iter().map(log::size_of).sum();
-        let (data, voters) = match self.log.last_index() {
-            // From here on the log tells who votes, whatever a node's configuration says.
-            LogIndex(0) if !self.initial_voters.is_empty() => {
-                (self.bootstrap_entry.clone(), Some(self.voters.clone()))
-            }
-            LogIndex(0) => (self.bootstrap_entry.clone(), None),
-            _ => (Payload::default(), None),
-        };
-        self.append_own(now, data, voters);
-        self.for_each_follower(|context, to, progress| context.send(to, progress, true));
     }
 
     /// Appends one entry of the current term.
@@ -852,7 +842,7 @@ impl Raft {
     }
 
     pub(super) fn on_heartbeat(&mut self, now: Time, from: NodeId, heartbeat: &Heartbeat) {
-        if from == self.me || self.is_second_leader(from, heartbeat.term) {
+        if self.is_conflicting_leader(from, heartbeat.term) {
             return self.fault(from, PeerFault::ConflictingLeader);
         }
         if self.follow(now, from, heartbeat.term, heartbeat.commit) {
@@ -928,7 +918,7 @@ impl Raft {
             index <= self.commit && self.log.term_at(index).is_some_and(|here| here != term)
         };
         let mut entries = append.entries.iter();
-        let is_conflicting = self.is_second_leader(from, append.term)
+        let is_conflicting = self.is_conflicting_leader(from, append.term)
             || overwrites_committed(append.prev_index, append.prev_term)
             || entries.any(|entry| overwrites_committed(entry.index, entry.term));
         match is_conflicting {
@@ -937,9 +927,10 @@ impl Raft {
         }
     }
 
-    /// Whether `from` claims to lead the current term, which another node leads.
-    pub(super) fn is_second_leader(&self, from: NodeId, term: Term) -> bool {
-        term == self.term && self.leader.is_some_and(|leader| leader != from)
+    /// Whether a leader's message cannot be honest: it comes from this node itself, or claims the
+    /// current term, which another node leads.
+    pub(super) fn is_conflicting_leader(&self, from: NodeId, term: Term) -> bool {
+        from == self.me || term == self.term && self.leader.is_some_and(|leader| leader != from)
     }
 
     /// Takes the entries only if this log holds the leader's entry at `prev_index`. This

@@ -323,7 +323,7 @@ impl Raft {
         if term < self.term {
             return self.reject_old_leader(from);
         }
-        if from == self.me || self.is_second_leader(from, term) {
+        if self.is_conflicting_leader(from, term) {
             return self.fault(from, PeerFault::ConflictingLeader);
         }
         let Some(empty) = Assembly::of(&part.of).filter(|_| part.of.term <= term) else {

@@ -22,6 +22,7 @@
 //! * I3. While long entries are on their way to the target and the log is not all committed, new
 //!   proposals would wait in any case. A target that answers gets that time, and as much again.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -278,33 +279,26 @@ pub(super) const LAST_RESORT: u32 = 4;
 impl Raft {
     /// Records whether a node, perhaps this one, is a witness.
     pub(super) fn on_witness(&mut self, now: Time, node: NodeId, is_witness: bool) {
-        match is_witness {
-            true => self.witnesses.insert(node),
-            false => self.witnesses.remove(&node),
-        };
+        mark(&mut self.witnesses, node, is_witness);
         self.restart_election_timer(now, node);
     }
 
     /// This node is to leave, or stays after all.
     pub(super) fn on_leaving(&mut self, now: Time, is_leaving: bool) {
-        self.note_leaving(self.me, is_leaving);
+        mark(&mut self.leaving, self.me, is_leaving);
         self.restart_election_timer(now, self.me);
     }
 
     /// A node, perhaps this one, is to be stopped, or goes on after all.
     pub(super) fn on_draining(&mut self, now: Time, node: NodeId, is_draining: bool) {
-        match is_draining {
-            true => self.draining.insert(node),
-            false => self.draining.remove(&node),
-        };
+        mark(&mut self.draining, node, is_draining);
         self.restart_election_timer(now, node);
     }
 
-    /// Records whether a node is to leave; true if that changed.
-    pub(super) fn note_leaving(&mut self, node: NodeId, is_leaving: bool) -> bool {
-        match is_leaving {
-            true => self.leaving.insert(node),
-            false => self.leaving.remove(&node),
+    /// A follower's answer says whether it is to leave.
+    pub(super) fn on_follower_leaving(&mut self, node: NodeId, is_leaving: bool) {
+        if mark(&mut self.leaving, node, is_leaving) {
+            self.out.push(Output::LeavingChanged);
         }
     }
 
@@ -358,5 +352,13 @@ impl Raft {
             false => TransferCause::Draining,
         };
         self.begin_transfer(now, target, why);
+    }
+}
+
+/// Puts a node into a set or takes it out; true if that changed the set.
+fn mark(set: &mut BTreeSet<NodeId>, node: NodeId, is_in: bool) -> bool {
+    match is_in {
+        true => set.insert(node),
+        false => set.remove(&node),
     }
 }
