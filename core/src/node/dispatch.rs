@@ -11,11 +11,16 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Action, Answer, Leave, Node, Refusal, links, log};
+use crate::balance::OFFER_KEY;
 use crate::control;
 use crate::durable::Record;
-use crate::id::{LogIndex, NodeId, Ticket};
+use crate::gossip::{Gossip, RESERVED_PREFIX, StateEvent};
+use crate::health::{LINKS_KEY, UNREACHABLE_KEY};
+use crate::id::{LogIndex, NodeId, Peer, Ticket};
 use crate::membership::{JoinOutcome, Member};
 use crate::notice::Notice;
+use crate::payload::Payload;
+use crate::placement::STALLED_KEY;
 use crate::wire::Message;
 use crate::{balance, gossip, health, membership, placement, raft};
 
@@ -260,7 +265,7 @@ impl Node {
                 datacenter: Some(datacenter.clone()),
                 ..balance::Offer::default()
             };
-            self.publish(balance::OFFER_KEY, offer.encode().ok(), next);
+            self.publish(OFFER_KEY, offer.encode().ok(), next);
         }
         let state = self.control.state();
         let placed: Vec<_> = state.buckets().all().clone().into_iter().collect();
@@ -357,6 +362,121 @@ impl Node {
             && !self.placement.is_catching_up(self.now)
     }
 
+    /// Tells the other subsystems of a change of the member list.
+    fn on_member_event(&self, event: membership::MemberEvent, next: &mut Vec<Work>) {
+        use membership::MemberEvent;
+        let node = event.peer().node;
+        let has_died = matches!(event, MemberEvent::Died { .. });
+        let is_gone = has_died || matches!(event, MemberEvent::Left { .. });
+        // Raft and `links` cannot read `Cluster`, so they get the changes as inputs.
+        if let MemberEvent::Joined(Member { address, .. }) | MemberEvent::Moved { address, .. } =
+            event
+        {
+            let is_witness = self.membership.member(node).is_some_and(|it| it.is_witness);
+            next.push(Work::Links(links::Input::Known { node, address }));
+            next.push(Work::Raft(raft::Input::Witness { node, is_witness }));
+        }
+        if let MemberEvent::Joined(_) = event {
+            // The death of an earlier boot ended replication; its connection may already be the
+            // new boot's.
+            next.push(Work::Raft(match self.links.active(node) {
+                Some(_) => raft::Input::PeerUp { node },
+                None => raft::Input::PeerKnown { node },
+            }));
+        }
+        next.extend(is_gone.then_some(Work::Raft(raft::Input::PeerDown { node, dead: true })));
+        if is_gone || matches!(event, MemberEvent::Joined(_)) {
+            next.push(Work::Health(health::Input::Member(event.clone())));
+            next.push(Work::Gossip(gossip::Input::Member(event)));
+        }
+        next.push(Work::Placement(match has_died {
+            true => placement::Input::Died(node),
+            false => placement::Input::Changed,
+        }));
+        next.push(Work::Balance(balance::Input::Node(node)));
+        next.extend(is_gone.then_some(Work::Links(links::Input::Gone { node })));
+    }
+
+    /// Handles an output of gossip. The host does not see reserved keys.
+    fn on_gossip(&mut self, output: gossip::Output, next: &mut Vec<Work>) {
+        match output {
+            gossip::Output::Send { to, message } => next.push(send(to, Message::Gossip(message))),
+            gossip::Output::Event(StateEvent::Changed {
+                owner, key, value, ..
+            }) if key.starts_with(RESERVED_PREFIX) => next.extend(to_reader(owner, &key, value)),
+            gossip::Output::Event(event) => {
+                if let StateEvent::Forgotten { owner } = event {
+                    next.push(Work::Balance(balance::Input::Node(owner.node)));
+                    next.extend(to_reader(owner, UNREACHABLE_KEY, None));
+                }
+                self.notify(Notice::State(event));
+            }
+            gossip::Output::PeerFault { from, fault } => {
+                self.report(Notice::GossipFault { from, fault }, Duration::ZERO);
+            }
+        }
+    }
+
+    /// Writes a reserved key.
+    fn publish(&mut self, key: &str, value: Option<Payload>, next: &mut Vec<Work>) {
+        let mut out = Vec::new();
+        self.gossip.write(self.now, key.into(), value, &mut out);
+        for output in out {
+            self.on_gossip(output, next);
+        }
+    }
+
+    /// Changes this node's gossip state, and dispatches what that leads to.
+    pub(super) fn write_state<T>(
+        &mut self,
+        write: impl FnOnce(&mut Gossip, &mut Vec<gossip::Output>) -> T,
+    ) -> T {
+        let (mut out, mut next) = (Vec::new(), Vec::new());
+        let written = write(&mut self.gossip, &mut out);
+        for output in out {
+            self.on_gossip(output, &mut next);
+        }
+        for work in next {
+            self.dispatch(work);
+        }
+        written
+    }
+
+    /// Handles an output of health.
+    fn on_health(&mut self, output: health::Output, next: &mut Vec<Work>) {
+        use health::Output;
+        match output {
+            Output::Publish(list) => self.publish(UNREACHABLE_KEY, list, next),
+            Output::PublishLinks(links) => self.publish(LINKS_KEY, links, next),
+            // A node that has left learns of no deaths, so it would dial the dead for ever.
+            Output::Dial(_) | Output::DialThrough { .. } if self.membership.has_left() => {}
+            Output::Dial(address) => next.push(Work::Links(links::Input::Dial { address })),
+            Output::DialThrough { relay, node } => {
+                // The other end may have connected meanwhile.
+                if (relay.is_detour || self.links.active(node).is_none())
+                    && let Some(relay_address) = self.membership.live_address(relay.node)
+                    && let Some(address) = self.membership.live_address(node)
+                {
+                    self.out.push(Action::DialThrough {
+                        relay,
+                        relay_address,
+                        node,
+                        address,
+                    });
+                }
+            }
+            Output::CloseRelayed(node) => {
+                next.push(Work::Links(links::Input::CloseRelayed { node }))
+            }
+            Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
+            Output::Status(status) => self.notify(Notice::Partition(status)),
+            Output::Link(link) => self.notify(Notice::Link(link)),
+            Output::Route { node, relay } => {
+                self.notify(Notice::Route { node, relay });
+            }
+        }
+    }
+
     fn on_placement(&mut self, output: placement::Output, next: &mut Vec<Work>) {
         match output {
             // The node would get the role after it has reported that it is drained. Placement
@@ -396,41 +516,6 @@ impl Node {
                 self.notify(Notice::Placement(notice));
             }
         }
-    }
-
-    /// Tells the other subsystems of a change of the member list.
-    fn on_member_event(&self, event: membership::MemberEvent, next: &mut Vec<Work>) {
-        use membership::MemberEvent;
-        let node = event.peer().node;
-        let has_died = matches!(event, MemberEvent::Died { .. });
-        let is_gone = has_died || matches!(event, MemberEvent::Left { .. });
-        // Raft and `links` cannot read `Cluster`, so they get the changes as inputs.
-        if let MemberEvent::Joined(Member { address, .. }) | MemberEvent::Moved { address, .. } =
-            event
-        {
-            let is_witness = self.membership.member(node).is_some_and(|it| it.is_witness);
-            next.push(Work::Links(links::Input::Known { node, address }));
-            next.push(Work::Raft(raft::Input::Witness { node, is_witness }));
-        }
-        if let MemberEvent::Joined(_) = event {
-            // The death of an earlier boot ended replication; its connection may already be the
-            // new boot's.
-            next.push(Work::Raft(match self.links.active(node) {
-                Some(_) => raft::Input::PeerUp { node },
-                None => raft::Input::PeerKnown { node },
-            }));
-        }
-        next.extend(is_gone.then_some(Work::Raft(raft::Input::PeerDown { node, dead: true })));
-        if is_gone || matches!(event, MemberEvent::Joined(_)) {
-            next.push(Work::Health(health::Input::Member(event.clone())));
-            next.push(Work::Gossip(gossip::Input::Member(event)));
-        }
-        next.push(Work::Placement(match has_died {
-            true => placement::Input::Died(node),
-            false => placement::Input::Changed,
-        }));
-        next.push(Work::Balance(balance::Input::Node(node)));
-        next.extend(is_gone.then_some(Work::Links(links::Input::Gone { node })));
     }
 
     /// `is_next`: no earlier output has left work or halted the node, so a message leaves at once.
@@ -584,4 +669,18 @@ impl Node {
 
 pub(super) fn send(to: NodeId, message: Message) -> Work {
     Work::Links(links::Input::Send { to, message })
+}
+
+/// Passes the value of a reserved key to the subsystem that reads it. Under these keys, gossip
+/// carries what a node tells health (unreachable members, links), balance (its offer) and placement
+/// (a stalled disk). The host writes and reads all other keys.
+fn to_reader(owner: Peer, key: &str, value: Option<Payload>) -> Option<Work> {
+    Some(match (key, value) {
+        (UNREACHABLE_KEY, list) => Work::Health(health::Input::Published { owner, list }),
+        (LINKS_KEY, links) => Work::Health(health::Input::LinksPublished { owner, links }),
+        (OFFER_KEY, _) => Work::Balance(balance::Input::Node(owner.node)),
+        (STALLED_KEY, _) => Work::Placement(placement::Input::Changed),
+        // A later version may reserve more keys.
+        _ => return None,
+    })
 }

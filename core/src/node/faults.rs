@@ -4,7 +4,6 @@
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
-use super::Node;
 use crate::notice::Notice;
 use crate::time::Time;
 
@@ -36,7 +35,7 @@ impl Faults {
     /// Counts a fault, and returns whether to report it now. A fault is reported once in
     /// `INTERVAL`, and only if it occurs again at least `lasts` after it began, unless that is
     /// zero.
-    fn is_due(&mut self, now: Time, notice: &Notice, lasts: Duration) -> bool {
+    pub(super) fn is_due(&mut self, now: Time, notice: &Notice, lasts: Duration) -> bool {
         self.count += 1;
         let is_over = |report: &Report| now.since(report.since) >= INTERVAL;
         while self.recent.front().is_some_and(is_over) || self.recent.len() > REPORTS_MAX {
@@ -55,15 +54,6 @@ impl Faults {
         let is_due = !report.is_announced && now.since(report.since) >= lasts;
         report.is_announced |= is_due;
         is_due
-    }
-}
-
-impl Node {
-    /// Counts what another node did wrong, and reports it unless that was done lately.
-    pub(super) fn report(&mut self, notice: Notice, lasts: Duration) {
-        if self.faults.is_due(self.now, &notice, lasts) {
-            self.notify(notice);
-        }
     }
 }
 

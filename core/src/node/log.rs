@@ -1,8 +1,13 @@
-//! The node's use of the control log: proposals, committed entries, reads.
+//! The node's use of the control log: linearizable reads, snapshots of the leader, committed
+//! entries, and proposals. Each of them respects the feature level in force.
+//!
+//! A proposal goes from control to `on_append`, where the leader judges and encodes it, and through
+//! the batch to Raft. Once Raft has committed the entry, `apply` hands it back to control.
 
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::config::FRAME_MARGIN;
 use super::dispatch::{Work, send};
@@ -14,7 +19,7 @@ use crate::control::{
 use crate::durable;
 use crate::durable::contents::Contents;
 use crate::id::{LogIndex, NodeId, Ticket};
-use crate::level::Level;
+use crate::level::{Incompatible, Level, RaiseRefused};
 use crate::notice::Notice;
 use crate::payload::Payload;
 use crate::raft::{Snapshot, Unconfirmed};
@@ -29,6 +34,10 @@ const REVIEW_PLACEMENT: Work = Work::Placement(placement::Input::Changed);
 /// would stall every voter. The coordinator's next one covers one that is refused.
 const SETTLES_MAX: usize = 32;
 
+/// If its demotion is refused, such as for a change of the voters under way, a rebuilding node asks
+/// again after this long.
+const DEMOTION_RETRY: Duration = Duration::from_millis(500);
+
 impl Node {
     pub(super) fn on_read_latest(&mut self, ticket: Ticket, key: Option<String>) {
         if let Some(refusal) = self.read_too_early() {
@@ -36,6 +45,17 @@ impl Node {
         }
         self.reading.insert(ticket, key);
         self.dispatch(Work::Raft(raft::Input::Read { ticket }));
+    }
+
+    /// Why a read must wait for the level that brings it: an older leader is never asked what it
+    /// does not understand.
+    pub(super) fn read_too_early(&self) -> Option<Refusal> {
+        let leader = self.raft.soft_state().leader;
+        let asks = leader.is_some_and(|leader| leader != self.me.node);
+        let is_known =
+            self.control.state().level() >= Level::FORWARDED_READS || mutant!(ForwardsReadsEarly);
+        let why = Unconfirmed::Level;
+        (asks && !is_known).then_some(Refusal::NotConfirmed { leader, why })
     }
 
     pub(super) fn on_readable(&mut self, ticket: Ticket, index: LogIndex, next: &mut Vec<Work>) {
@@ -159,6 +179,24 @@ impl Node {
             }
         }
         next.push(Work::Apply { up_to });
+    }
+
+    /// Why an entry cannot be applied by this build: it raises the level beyond what it knows.
+    fn incompatibility_with(&self, envelope: Option<&Envelope>) -> Option<Incompatible> {
+        let (Command::RaiseLevel { to } | Command::Bootstrap { level: to, .. }) =
+            &envelope?.command
+        else {
+            return None;
+        };
+        let is_raised = *to > self.control.state().level();
+        let incompatible = self.config.levels.incompatibility_with(*to);
+        incompatible.filter(|_| is_raised && !mutant!(AppliesUnknownLevel))
+    }
+
+    /// Halts the node: the process must end.
+    fn halt(&mut self, incompatible: Incompatible) {
+        self.halted = Some(incompatible);
+        self.out.push(Action::Halt(incompatible));
     }
 
     /// Lets the next boot refuse the nodes of another bootstrap before it has applied anything.
@@ -323,6 +361,31 @@ impl Node {
         }
     }
 
+    /// Why the leader refuses to raise the level to `to`, if it does. A node that is dead counts
+    /// while it votes, or while its death is in doubt: it may come back as it was.
+    fn judge_raise(&self, to: Level) -> Option<RaiseRefused> {
+        let level = self.control.state().level();
+        if to <= level {
+            return Some(RaiseRefused::InForce(level));
+        }
+        if !self.config.levels.contains(to) {
+            return Some(RaiseRefused::Unknown(self.config.levels));
+        }
+        let voters = self.raft.voters();
+        let mut all = voters.iter();
+        if let Some(unknown) = all.find(|node| self.membership.member(*node).is_none()) {
+            return Some(RaiseRefused::Unconnected(unknown));
+        }
+        let mut members = self.membership.members();
+        let is_in_doubt = |it: &membership::Member| self.placement.doubts_death(self.now, it);
+        let counts = |it: &membership::Member| {
+            it.state.is_live() || voters.contains(it.node) || is_in_doubt(it)
+        };
+        let old = members.find(|it| counts(it) && !it.levels.contains(to))?;
+        let (node, knows) = (old.node, old.levels);
+        Some(RaiseRefused::Unsupported { node, knows })
+    }
+
     /// Passes a proposal to Raft. Writes and other data commands join the batch. Any other command
     /// flushes the batch and is proposed alone.
     fn on_append(&mut self, envelope: Arc<Envelope>, proposer: NodeId, next: &mut Vec<Work>) {
@@ -355,6 +418,29 @@ impl Node {
         self.proposed.push(kept, envelope);
         let earlier = self.batch.take();
         next.extend(earlier.into_iter().chain([alone]).map(Work::Raft));
+    }
+
+    /// A rebuilding node knows a leader: it proposes its own demotion like a command of its host,
+    /// unless that is pending. The dedup key holds the token of its lost log, so that one loss
+    /// demotes it once.
+    pub(super) fn demote_self(&mut self, token: u64) -> Option<Work> {
+        self.next_demotion_request.take_if(|at| *at <= self.now)?;
+        Some(Work::from(control::Input::Propose {
+            ticket: Ticket::REBUILD,
+            request: Some(control::demotion_request(self.me.node, token)),
+            command: Command::DemoteVoter { node: self.me.node },
+        }))
+    }
+
+    /// The answer to the demotion.
+    fn on_demotion_answer(&mut self, result: &ProposalResult) -> Option<Work> {
+        if let ProposalResult::Applied { index, outcome } = result
+            && outcome.is_ok()
+        {
+            return Some(Work::Raft(raft::Input::Demoted { at: *index }));
+        }
+        self.next_demotion_request = Some(self.now + DEMOTION_RETRY);
+        None
     }
 }
 

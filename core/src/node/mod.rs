@@ -1,4 +1,12 @@
 //! The node: every subsystem composed into one machine.
+//!
+//! [`Node::step`] passes an [`Event`] to the subsystem that it concerns. `dispatch` passes the
+//! outputs of that subsystem on to the others, until only [`Action`]s are left. `log` does that for
+//! the control log.
+//!
+//! Four small protocols need several subsystems at once, so the node runs them itself: `admission`
+//! adds and removes members, `duplicate_ids` decides between two processes with one id, `leave`
+//! hands over the vote, and `machines` takes snapshots of the host's state machines.
 
 /// The view over the owners of a node. A method would borrow all of the node, and so also the
 /// subsystem that is stepped with the view.
@@ -24,21 +32,18 @@ pub mod config;
 mod dispatch;
 mod duplicate_ids;
 mod faults;
-mod gossip_and_health;
 mod leave;
-mod level;
 mod links;
 mod log;
 mod machines;
-mod rebuild;
-mod recover;
 mod view;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
+use core::time::Duration;
 
 pub use command::{Answer, Command, Quorum, Refusal, Status};
 pub use config::{Bootstrap, Config, ConfigError, Key, Problem, VOTERS_MAX, ValidConfig};
@@ -54,23 +59,27 @@ use self::faults::Faults;
 use self::leave::Leave;
 use self::links::Links;
 use self::machines::{BACKUPS_MAX, Saving};
-use crate::balance::{Balance, Snapshot};
+use crate::balance::{self, Balance, OFFER_KEY, Offer, Snapshot};
+use crate::cluster::Cluster;
 use crate::control::TransactionCommand::Resolve;
 use crate::control::{self, Control};
 use crate::durable::gate::Gate;
-use crate::durable::{self, Record};
-use crate::gossip::{self, Gossip};
+use crate::durable::{self, Durable, Record, recovery};
+use crate::gossip::{self, Gossip, RESERVED_PREFIX, StateEntry};
 use crate::health::{self, Health, Relay};
 use crate::id::{
-    BootstrapId, CLOCK_BOOT_MAX, Generation, LinkId, LogIndex, Lsn, NodeId, Peer, Ticket,
+    BootstrapId, CLOCK_BOOT_MAX, ClientId, Generation, Incarnation, LinkId, LogIndex, Lsn, NodeId,
+    Peer, RequestId, Ticket,
 };
 use crate::level::Incompatible;
 use crate::membership::{self, Membership};
 use crate::notice::Notice;
-use crate::placement::{self, Placer};
+use crate::payload::Payload;
+use crate::placement::{self, Placer, STALLED_KEY};
 use crate::raft::{self, Raft};
+use crate::seed::{Seed, Stream};
 use crate::time::{Deadline, Time, Wake};
-use crate::wire::Message;
+use crate::wire::{Message, codec};
 
 /// The events that drive a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -274,6 +283,94 @@ pub struct Node {
 }
 
 impl Node {
+    /// Continues from what is durable; with nothing durable, starts for the first time. Cannot
+    /// fail: the configuration is validated, and [`durable::wal::scan`] and [`Durable::state`] have
+    /// judged the log. `last` is its last record, 0 when it is empty.
+    ///
+    /// # Panics
+    /// When [`Durable::state`] is an error: it holds what the node promised.
+    #[must_use]
+    pub fn recover(
+        config: ValidConfig,
+        durable: Durable,
+        last: Lsn,
+        seed: &Seed,
+        now: Time,
+    ) -> Node {
+        let me = Peer {
+            node: config.node,
+            boot: durable.boot.saturating_add(1),
+        };
+        // One seed serves all boots of a node without repeating itself.
+        let seed = seed.part(me.boot);
+        let address = config.address;
+        let membership = begin_membership(me, &config, &seed);
+        let state = match durable.state() {
+            Ok(state) => state,
+            Err(error) => panic!("a node cannot start from this: {error}"),
+        };
+        let level = state.level();
+        let started_in = recovery::generation(&state, &durable.raft);
+        let mut past = durable.raft;
+        let new_log = begin_log(&config, &mut past, &seed);
+        let raft = begin_raft(me, &config, past, &seed, now);
+        let random = seed.stream(Stream::Control);
+        let voters: BTreeSet<NodeId> = raft.voters().iter().collect();
+        let links = Links::new(me.node, address, voters, seed.stream(Stream::Links));
+        let gossip = Gossip::new(config.gossip.clone(), me, seed.stream(Stream::Gossip));
+        let cluster = Cluster::of(now, me, &membership, &gossip, links.direct(), &raft, &state);
+        let roles = config.roles.iter().map(|spec| spec.name.clone());
+        let balance = Balance::new(roles.collect(), &cluster);
+        let admission = Admission::new(me.node, &state);
+        Node {
+            me,
+            now,
+            recorded: false,
+            new_log,
+            started: false,
+            membership,
+            health: Health::new(config.health.clone(), me.node, links::MESH_MAX),
+            gossip,
+            control: Control::new(config.control.clone(), me.node, state, random),
+            placement: Placer::new(
+                config.roles.clone(),
+                config.control.role_lease,
+                config.voter_management.clone(),
+                config.split_brain,
+                raft.last_index(),
+            ),
+            has_restarted: raft.last_index() > LogIndex(0),
+            raft,
+            balance,
+            links,
+            duplicate_ids: DuplicateIds::default(),
+            admission,
+            faults: Faults::default(),
+            is_disk_stalled: false,
+            sync_began: None,
+            gate: Gate::new(last),
+            early: Vec::new(),
+            joining: None,
+            seeds: Vec::new(),
+            leaving: None,
+            transferring: None,
+            reading: BTreeMap::new(),
+            early_reads: Vec::new(),
+            saving: None,
+            backups: Vec::new(),
+            started_in,
+            recorded_bootstrap_id: durable.bootstrap_id,
+            batch: Batch::default(),
+            proposed: Proposed::default(),
+            buffers: Buffers::default(),
+            next_demotion_request: Some(Time::ZERO),
+            other_deadline: None,
+            out: Vec::new(),
+            halted: config.levels.incompatibility_with(level),
+            config,
+        }
+    }
+
     /// Total: never fails, never panics on a peer's input. Appends to `actions`.
     pub fn step(&mut self, now: Time, event: Event, actions: &mut Vec<Action>) {
         self.now = self.now.max(now);
@@ -365,6 +462,16 @@ impl Node {
         }
     }
 
+    /// Publishes whether the disk stalls, so that a leader places roles and sessions elsewhere.
+    fn set_disk_stalled(&mut self, stalls: bool) {
+        self.is_disk_stalled = stalls;
+        // The write starts a timer of gossip.
+        self.other_deadline = None;
+        let value = stalls.then(Payload::default);
+        let now = self.now;
+        self.write_state(|gossip, out| gossip.write(now, STALLED_KEY.into(), value, out));
+    }
+
     /// Persists what must be durable before this node sends anything.
     fn record_start(&mut self) {
         self.recorded = true;
@@ -431,7 +538,7 @@ impl Node {
 
     /// Reports to health how late the earliest due timer is. Batched writes and reads are due at
     /// once, so their deadlines do not measure lateness.
-    pub(super) fn note_lateness(&mut self) {
+    fn note_lateness(&mut self) {
         let due = self.deadline().filter(|due| due.at <= self.now);
         let due = due.filter(|due| due.why != Wake::Read && self.batch_deadline().is_none());
         if let Some(due) = due {
@@ -622,6 +729,23 @@ impl Node {
         self.reply(ticket, answer);
     }
 
+    /// Changes what this node offers to those that distribute requests, and spreads it.
+    fn change_offer(&mut self, change: balance::Change) -> Result<u64, Refusal> {
+        let published = self.gossip.value(self.me, OFFER_KEY);
+        let mut offer = published.map_or_else(Offer::default, |bytes| Offer::decode(bytes));
+        offer.apply(change);
+        let offer = offer.encode().map_err(Refusal::State)?;
+        let (now, key) = (self.now, OFFER_KEY.into());
+        Ok(self.write_state(|gossip, out| gossip.write(now, key, Some(offer), out)))
+    }
+
+    /// What the hosts wrote, of one node or of all.
+    fn read_state(&self, of: Option<NodeId>, prefix: &str) -> Vec<StateEntry> {
+        let entries = self.gossip.entries(of, prefix);
+        let of_hosts = entries.filter(|entry| !entry.key.starts_with(RESERVED_PREFIX));
+        of_hosts.collect()
+    }
+
     fn reply(&mut self, ticket: Ticket, answer: Result<Answer, Refusal>) {
         self.out.push(Action::Reply { ticket, answer });
     }
@@ -629,4 +753,70 @@ impl Node {
     fn notify(&mut self, notice: Notice) {
         self.out.push(Action::Notify(notice));
     }
+
+    /// Counts what another node did wrong, and reports it unless that was done lately.
+    fn report(&mut self, notice: Notice, lasts: Duration) {
+        if self.faults.is_due(self.now, &notice, lasts) {
+            self.notify(notice);
+        }
+    }
+}
+
+/// With nothing durable, the log is a new one; what is to be recorded of that.
+fn begin_log(config: &Config, past: &mut raft::Recovered, seed: &Seed) -> Option<raft::Record> {
+    if config.bootstrap == Bootstrap::Static || !past.is_blank() {
+        return None;
+    }
+    let id = seed.stream(Stream::LogId).word();
+    past.apply(raft::Record::NewLog { id });
+    Some(raft::Record::NewLog { id })
+}
+
+fn begin_membership(me: Peer, config: &Config, seed: &Seed) -> Membership {
+    let myself = membership::Member {
+        node: me.node,
+        incarnation: Incarnation::of_boot(me.boot),
+        state: membership::State::Alive,
+        address: config.address,
+        zone: config.zone.clone(),
+        is_witness: config.witness,
+        levels: config.levels,
+    };
+    let random = seed.stream(Stream::Membership);
+    Membership::new(config.membership.clone(), myself, random)
+}
+
+fn begin_raft(me: Peer, config: &Config, durable: raft::Recovered, seed: &Seed, now: Time) -> Raft {
+    let mut raft = Raft::recover(
+        config.raft.clone(),
+        me.node,
+        config.voters.iter().copied().collect(),
+        durable,
+        seed.stream(Stream::Raft),
+        now,
+    );
+    raft.set_bootstrap_entry(bootstrap_entry(config, seed));
+    raft.fit_window_to_queue(config.transport.queue_bytes_max);
+    raft.set_read_wait_max(config.control.proposal_timeout);
+    raft.rebuild_by_itself(config.rebuild);
+    if config.witness {
+        let (node, is_witness) = (me.node, true);
+        let witness = raft::Input::Witness { node, is_witness };
+        // It only waits longer from now on.
+        raft.step(now, witness, &mut Vec::new());
+    }
+    raft
+}
+
+/// The first entry of the log, if this node becomes the first leader.
+fn bootstrap_entry(config: &Config, seed: &Seed) -> Payload {
+    let envelope = control::Envelope {
+        client: ClientId(0),
+        request: RequestId(0),
+        command: control::Command::Bootstrap {
+            id: BootstrapId(seed.stream(Stream::LogId).word()),
+            level: config.levels.max,
+        },
+    };
+    Payload::from(codec::to_vec(&envelope))
 }
