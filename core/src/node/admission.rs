@@ -105,7 +105,7 @@ impl Node {
         state.applied() > at && state.removed().get(&me) != Some(&at)
     }
 
-    /// Dial a node until it is a member. The answer comes then, except a refusal that is sure.
+    /// Dials a node until it is a member, and answers then. A certain refusal is answered at once.
     pub(super) fn on_add_node(&mut self, ticket: Ticket, node: NodeId, address: SocketAddr) {
         let member = self.membership.member(node);
         // The removal comes first: a removed voter is a live member until it has lost its vote.
@@ -129,7 +129,7 @@ impl Node {
         self.reply(ticket, answer);
     }
 
-    /// Lets the host talk with a node; one that has not joined yet has to wait until then.
+    /// Lets the host talk with a node, unless that node has yet to join.
     pub(super) fn admit(&mut self, node: NodeId) {
         if self.is_admitted(node) {
             let links = self.links.all_of(node);
@@ -186,23 +186,20 @@ impl Node {
         for voter in self.raft.voters().iter() {
             if let Some(link) = self.links.active(voter) {
                 let query = control::Message::AdmissionQuery(AdmissionQuery { applied });
-                self.out
-                    .push(Action::send(link, voter, Message::Control(query)));
+                let send = Action::send(link, voter, Message::Control(query));
+                self.out.push(send);
             }
         }
     }
 
     pub(super) fn on_admission_query(&mut self, link: LinkId, from: NodeId, query: AdmissionQuery) {
-        let (applied, removed) = (
-            self.control.state().applied(),
-            self.control.state().removed(),
-        );
+        let state = self.control.state();
+        let (applied, removed) = (state.applied(), state.removed());
         if applied > query.applied {
             let voters = self.raft.voters().iter();
             let voters = voters.filter(|it| !removed.contains_key(it)).collect();
             let info = control::Message::AdmissionInfo(AdmissionInfo { applied, voters });
-            self.out
-                .push(Action::send(link, from, Message::Control(info)));
+            self.send_over(link, from, Message::Control(info));
         }
     }
 
@@ -249,9 +246,8 @@ impl Node {
             return;
         }
         let old = core::mem::replace(&mut self.admission.removed, removed);
-        let all: BTreeSet<NodeId> = self.admission.removed.keys().copied().collect();
-        let removed = membership::Input::Removed(all);
-        self.dispatch(Work::Membership(removed));
+        let nodes = self.admission.removed.keys().copied().collect();
+        self.dispatch(Work::Membership(membership::Input::Removed(nodes)));
         for (node, at) in self.admission.removed.clone() {
             if !old.contains_key(&node) {
                 self.notify(Notice::Removed { node, at });
@@ -283,10 +279,13 @@ impl Node {
     pub(super) fn reject_member(&mut self, node: NodeId, reason: Reason) {
         // Beside the connection in use there may be a spare one.
         while let Some(link) = self.links.active(node) {
-            let rejected = membership::Message::JoinRejected(JoinRejected { reason });
-            self.out
-                .push(Action::send(link, node, Message::Membership(rejected)));
+            self.send_over(link, node, rejection(reason));
             self.close_link(link);
         }
     }
+}
+
+/// The last message on a connection with a node that this one rejects.
+pub(super) fn rejection(reason: Reason) -> Message {
+    Message::Membership(membership::Message::JoinRejected(JoinRejected { reason }))
 }

@@ -6,7 +6,6 @@
 //! output breaks the build exactly where a decision is due.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -66,6 +65,9 @@ pub(super) enum Work {
     },
 }
 
+/// Tells placement that something in the [`Cluster`](crate::cluster::Cluster) has changed.
+pub(super) const REVIEW_PLACEMENT: Work = Work::Placement(placement::Input::Changed);
+
 impl From<control::Input> for Work {
     fn from(input: control::Input) -> Work {
         Work::Control(Box::new(input))
@@ -104,23 +106,17 @@ pub(super) struct Buffers {
 impl Node {
     /// Handles `work` and everything it leads to.
     pub(super) fn dispatch(&mut self, work: Work) {
-        self.dispatch_after(|node, next| {
-            node.handle(work, next);
-        });
+        self.dispatch_after(|node, next| node.handle(work, next));
     }
 
     /// The same for an input of control.
     pub(super) fn dispatch_control(&mut self, input: control::Input) {
-        self.dispatch_after(|node, next| {
-            node.step_control(input, next);
-        });
+        self.dispatch_after(|node, next| node.step_control(input, next));
     }
 
     /// The same for an input of Raft.
     pub(super) fn dispatch_raft(&mut self, input: raft::Input) {
-        self.dispatch_after(|node, next| {
-            node.step_raft(input, next);
-        });
+        self.dispatch_after(|node, next| node.step_raft(input, next));
     }
 
     fn dispatch_after(&mut self, first: impl FnOnce(&mut Node, &mut Vec<Work>)) {
@@ -283,7 +279,7 @@ impl Node {
         next.push(Work::Membership(membership::Input::Started));
         next.push(Work::Gossip(gossip::Input::Started));
         // A learner that reaches nobody has no other event, and may have to advise its host.
-        next.push(Work::Placement(placement::Input::Changed));
+        next.push(REVIEW_PLACEMENT);
     }
 
     fn on_membership(&mut self, output: membership::Output, next: &mut Vec<Work>) {
@@ -349,9 +345,7 @@ impl Node {
             {
                 next.push(Work::Membership(membership::Input::CancelFlapDamping));
             }
-            membership::Output::Note(notice) => {
-                self.notify(Notice::Membership(notice));
-            }
+            membership::Output::Note(notice) => self.notify(Notice::Membership(notice)),
         }
     }
 
@@ -471,9 +465,7 @@ impl Node {
             Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
             Output::Status(status) => self.notify(Notice::Partition(status)),
             Output::Link(link) => self.notify(Notice::Link(link)),
-            Output::Route { node, relay } => {
-                self.notify(Notice::Route { node, relay });
-            }
+            Output::Route { node, relay } => self.notify(Notice::Route { node, relay }),
         }
     }
 
@@ -512,9 +504,7 @@ impl Node {
                 next.extend(is_draining.then_some(Work::Health(health::Input::Draining(node))));
                 next.push(Work::Balance(balance::Input::Node(node)));
             }
-            placement::Output::Notify(notice) => {
-                self.notify(Notice::Placement(notice));
-            }
+            placement::Output::Notify(notice) => self.notify(Notice::Placement(notice)),
         }
     }
 
@@ -533,11 +523,8 @@ impl Node {
                 // The reply to a heartbeat wrote nothing, and waits only for an earlier write. An
                 // interim reply lets the leader keep its quorum meanwhile.
                 if to != self.me.node && self.gate.waits_for_last_write() {
-                    next.extend(
-                        message
-                            .while_syncing()
-                            .map(|it| send(to, Message::Raft(it))),
-                    );
+                    let interim = message.while_syncing();
+                    next.extend(interim.map(|it| send(to, Message::Raft(it))));
                     // Otherwise the heartbeats of a long stall would fill the gate.
                     self.gate.drop_last_if(|it| it.is_superseded(to, &message));
                 }
@@ -549,8 +536,7 @@ impl Node {
                 }
             }
             raft::Output::Persist(record) => {
-                let (lsn, record) = (self.gate.write(), Record::Raft(record));
-                self.out.push(Action::Persist { lsn, record });
+                self.persist(Record::Raft(record));
                 self.sync_began.get_or_insert(self.now);
             }
             raft::Output::Committed { up_to } => next.push(Work::Apply { up_to }),
@@ -566,9 +552,7 @@ impl Node {
             }
             // Not before what was committed in the same step is applied.
             raft::Output::Readable { ticket, index } => next.push(Work::Read { ticket, index }),
-            raft::Output::ReadRefused { ticket, why } => {
-                self.deny_read(ticket, why, next);
-            }
+            raft::Output::ReadRefused { ticket, why } => self.deny_read(ticket, why, next),
             raft::Output::ChangeRefused { data, why } => {
                 if let Some(envelope) = self.proposed.take_rejected(&data) {
                     let refused = control::Refused::Voters(why);
@@ -577,15 +561,12 @@ impl Node {
                 next.push(Work::Placement(placement::Input::Refused(why)));
             }
             raft::Output::Voters(voters) => {
-                let all: BTreeSet<NodeId> = voters.iter().collect();
+                next.push(Work::Links(links::Input::Keep(voters.iter().collect())));
                 self.notify(Notice::Voters(voters));
-                next.push(Work::Links(links::Input::Keep(all)));
-                next.push(Work::Placement(placement::Input::Changed));
+                next.push(REVIEW_PLACEMENT);
                 next.push(Work::UpdateRemoved);
             }
-            raft::Output::LeavingChanged => {
-                next.push(Work::Placement(placement::Input::Changed));
-            }
+            raft::Output::LeavingChanged => next.push(REVIEW_PLACEMENT),
             raft::Output::DemotionNeeded { token } => next.extend(self.demote_self(token)),
             raft::Output::Transferred(outcome) => {
                 if let Some(ticket) = self.transferring.take() {
@@ -598,7 +579,7 @@ impl Node {
                 next.push(control::Input::Leader(soft_state.leader).into());
                 if soft_state.role != raft::Role::Leader {
                     self.proposed.clear();
-                    next.push(Work::Placement(placement::Input::Changed));
+                    next.push(REVIEW_PLACEMENT);
                 }
             }
             raft::Output::Note(notice @ raft::Notice::PeerFault { .. }) => {
@@ -632,7 +613,7 @@ impl Node {
                 }
                 if self.membership.is_hearsay(node) {
                     // From now on it may get sessions and a vote.
-                    next.push(Work::Placement(placement::Input::Changed));
+                    next.push(REVIEW_PLACEMENT);
                 }
             }
             links::Output::Down { peer, was_direct } => {
@@ -679,7 +660,7 @@ fn to_reader(owner: Peer, key: &str, value: Option<Payload>) -> Option<Work> {
         (UNREACHABLE_KEY, list) => Work::Health(health::Input::Published { owner, list }),
         (LINKS_KEY, links) => Work::Health(health::Input::LinksPublished { owner, links }),
         (OFFER_KEY, _) => Work::Balance(balance::Input::Node(owner.node)),
-        (STALLED_KEY, _) => Work::Placement(placement::Input::Changed),
+        (STALLED_KEY, _) => REVIEW_PLACEMENT,
         // A later version may reserve more keys.
         _ => return None,
     })

@@ -18,10 +18,11 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
+use super::admission::rejection;
 use super::dispatch::Work;
 use super::{Action, Arrival, Event, Node, OUTBOX_MAX, links};
 use crate::id::{LinkId, NodeId};
-use crate::membership::{self, JoinRejected, Reason};
+use crate::membership::Reason;
 use crate::raft;
 use crate::wire::Message;
 
@@ -30,46 +31,44 @@ const DUPLICATE_IDS_MAX: usize = 64;
 
 /// A connection that waits.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct DuplicateId {
+struct HeldConnection {
     arrival: Arrival,
     /// Where the node listens, as the member list says.
-    held_by: SocketAddr,
+    known_address: SocketAddr,
     messages: Vec<Message>,
 }
 
 /// All held connections, by node id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct DuplicateIds {
-    waiting: BTreeMap<NodeId, DuplicateId>,
+    waiting: BTreeMap<NodeId, HeldConnection>,
 }
 
 impl DuplicateIds {
-    /// The possible duplicate on that connection.
-    fn over(&mut self, link: LinkId) -> Option<&mut DuplicateId> {
-        let mut duplicate_ids = self.waiting.values_mut();
-        duplicate_ids.find(|duplicate| duplicate.arrival.link == link)
+    /// The held connection with this name.
+    fn get_mut(&mut self, link: LinkId) -> Option<&mut HeldConnection> {
+        self.waiting.values_mut().find(|it| it.arrival.link == link)
     }
 
     /// Whether the messages of a connection wait.
     pub(super) fn is_held(&self, link: LinkId) -> bool {
-        let mut duplicate_ids = self.waiting.values();
-        duplicate_ids.any(|duplicate| duplicate.arrival.link == link)
+        self.waiting.values().any(|it| it.arrival.link == link)
     }
 
     /// The held connection in which a direct dial of `address` has ended.
     fn dialed_at(&self, address: SocketAddr) -> Option<Arrival> {
-        let mut arrivals = self.waiting.values().map(|duplicate| duplicate.arrival);
+        let mut arrivals = self.waiting.values().map(|held| held.arrival);
         arrivals.find(|it| it.dialed && it.relay.is_none() && it.address == address)
     }
 
     /// Of two connections to hold for one id, the one not to keep: both ends keep a direct one,
     /// and then the one that the lower id dialled, as everywhere ([`links`]).
     fn settle(&mut self, me: NodeId, new: Arrival) -> Option<Arrival> {
-        let duplicate = self.waiting.get_mut(&new.peer.node)?;
+        let held = self.waiting.get_mut(&new.peer.node)?;
         let rank = |it: Arrival| (it.relay.is_some(), it.dialer(me));
-        let old = duplicate.arrival;
+        let old = held.arrival;
         if new.process == old.process && rank(new) < rank(old) {
-            duplicate.arrival = new;
+            held.arrival = new;
             return Some(old);
         }
         Some(new)
@@ -82,8 +81,8 @@ impl Node {
         let node = arrival.peer.node;
         if let Some(at) = self.removed_at(node) {
             self.reject_arrival(arrival, Reason::Removed { at });
-        } else if let Some(held_by) = self.contested(arrival) {
-            self.wait_for_dial(arrival, held_by);
+        } else if let Some(known_address) = self.contested(arrival) {
+            self.wait_for_dial(arrival, known_address);
         } else {
             self.accept(arrival);
         }
@@ -107,37 +106,34 @@ impl Node {
         (contests && can_ask).then_some(member.address)
     }
 
-    fn wait_for_dial(&mut self, arrival: Arrival, held_by: SocketAddr) {
+    fn wait_for_dial(&mut self, arrival: Arrival, address: SocketAddr) {
         if let Some(other) = self.duplicate_ids.settle(self.me.node, arrival) {
             return self.hang_up(other);
         }
         if self.duplicate_ids.waiting.len() >= DUPLICATE_IDS_MAX {
             return self.hang_up(arrival);
         }
-        let duplicate = DuplicateId {
+        let held = HeldConnection {
             arrival,
-            held_by,
+            known_address: address,
             messages: Vec::new(),
         };
-        self.duplicate_ids
-            .waiting
-            .insert(arrival.peer.node, duplicate);
+        self.duplicate_ids.waiting.insert(arrival.peer.node, held);
         // Two nodes may have swapped addresses. `links` counts a dial as under way while its
         // connection is held, and would not dial again.
-        if let Some(found) = self.duplicate_ids.dialed_at(held_by) {
-            return self.on_dial_ended(held_by, Some(found));
+        if let Some(found) = self.duplicate_ids.dialed_at(address) {
+            return self.on_dial_ended(address, Some(found));
         }
-        let dial = links::Input::Dial { address: held_by };
-        self.dispatch(Work::Links(dial));
+        self.dispatch(Work::Links(links::Input::Dial { address }));
     }
 
     /// True when the message came over a held connection, and waits with it.
     pub(super) fn buffer_if_held(&mut self, link: LinkId, message: &Message) -> bool {
-        let Some(duplicate) = self.duplicate_ids.over(link) else {
+        let Some(held) = self.duplicate_ids.get_mut(link) else {
             return false;
         };
-        if duplicate.messages.len() < OUTBOX_MAX {
-            duplicate.messages.push(message.clone());
+        if held.messages.len() < OUTBOX_MAX {
+            held.messages.push(message.clone());
         }
         true
     }
@@ -145,7 +141,7 @@ impl Node {
     /// A dial has reached a process, or nobody: that decides the connections held for it.
     pub(super) fn on_dial_ended(&mut self, address: SocketAddr, found: Option<Arrival>) {
         let waiting = self.duplicate_ids.waiting.iter();
-        let decided = waiting.filter(|(_, held)| held.held_by == address);
+        let decided = waiting.filter(|(_, held)| held.known_address == address);
         let decided: Vec<NodeId> = decided.map(|(node, _)| *node).collect();
         for node in decided {
             let Some(held) = self.duplicate_ids.waiting.remove(&node) else {
@@ -156,8 +152,7 @@ impl Node {
             if let Some(at) = self.removed_at(node) {
                 self.reject_arrival(arrival, Reason::Removed { at });
             } else if found.is_some_and(is_other) {
-                let reason = Reason::NameTaken { by: address };
-                self.reject_arrival(arrival, reason);
+                self.reject_arrival(arrival, Reason::NameTaken { by: address });
             } else {
                 let link = self.accept_held(arrival);
                 for message in held.messages {
@@ -169,8 +164,7 @@ impl Node {
 
     /// A held connection has ended.
     pub(super) fn on_held_connection_closed(&mut self, link: LinkId) {
-        let arrival = self.duplicate_ids.over(link).map(|it| it.arrival);
-        if let Some(arrival) = arrival {
+        if let Some(arrival) = self.duplicate_ids.get_mut(link).map(|it| it.arrival) {
             self.duplicate_ids.waiting.remove(&arrival.peer.node);
             self.on_dial_unused(arrival);
         }
@@ -214,10 +208,7 @@ impl Node {
 
     /// Sends the reason, and closes the connection.
     fn reject_arrival(&mut self, arrival: Arrival, reason: Reason) {
-        let rejected = membership::Message::JoinRejected(JoinRejected { reason });
-        let message = Message::Membership(rejected);
-        self.out
-            .push(Action::send(arrival.link, arrival.peer.node, message));
+        self.send_over(arrival.link, arrival.peer.node, rejection(reason));
         self.hang_up(arrival);
     }
 
@@ -229,9 +220,8 @@ impl Node {
     /// For the dialling side, the dial has failed.
     fn on_dial_unused(&mut self, arrival: Arrival) {
         if arrival.dialed && arrival.relay.is_none() {
-            let address = arrival.address;
             let failed = links::Input::DialFailed {
-                address,
+                address: arrival.address,
                 is_refused: false,
             };
             self.dispatch(Work::Links(failed));

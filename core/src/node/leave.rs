@@ -14,13 +14,13 @@
 
 use alloc::vec::Vec;
 
-use super::dispatch::Work;
+use super::dispatch::{REVIEW_PLACEMENT, Work};
 use super::{Command, Node, Refusal};
 use crate::id::{NodeId, Ticket};
 use crate::membership::State;
 use crate::quorum::majority;
 use crate::time::{Deadline, Time, Wake};
-use crate::{control, gossip, membership, placement, raft};
+use crate::{control, gossip, membership, raft};
 
 /// A leave that is not answered yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -102,12 +102,11 @@ impl Node {
             self.leaving = Some(leave);
             self.dispatch(Work::Gossip(gossip::Input::Leaving));
             self.dispatch(Work::Membership(membership::Input::Leave));
-            self.dispatch(Work::Placement(placement::Input::Changed));
+            self.dispatch(REVIEW_PLACEMENT);
         } else if end <= self.now {
             self.leaving = None;
             self.set_leaving(false);
-            let (ticket, answer) = (leave.ticket, Err(self.still_votes()));
-            self.reply(ticket, answer);
+            self.reply(leave.ticket, Err(self.still_votes()));
         }
     }
 
@@ -121,9 +120,8 @@ impl Node {
 
     /// Tells Raft and placement, which hand over the vote, whether this node is leaving.
     fn set_leaving(&mut self, is_leaving: bool) {
-        let leaving = Work::Raft(raft::Input::Leaving(is_leaving));
-        self.dispatch(leaving);
-        self.dispatch(Work::Placement(placement::Input::Changed));
+        self.dispatch(Work::Raft(raft::Input::Leaving(is_leaving)));
+        self.dispatch(REVIEW_PLACEMENT);
     }
 
     /// Why the vote may not have been handed over.

@@ -219,14 +219,10 @@ impl Links {
             Input::Gone { node } => self.on_gone(node),
             Input::Rejected { by } => self.route(by).address = None,
             Input::CloseRelayed { node } => {
-                let relayed = self.connections(node).filter(|it| it.relay.is_some());
+                let relayed = self.arrivals(node).filter(|it| it.relay.is_some());
                 out.extend(relayed.map(|it| hang_up(it.link)));
             }
-            Input::Dial { address } => {
-                if address != self.my_address && self.begins_dial(address) {
-                    out.push(dial(address, None));
-                }
-            }
+            Input::Dial { address } => self.dial_address(address, None, out),
             Input::Send { to, message } => self.on_send(now, to, message, out),
         }
     }
@@ -248,17 +244,17 @@ impl Links {
 
     /// The connection in use to a node.
     pub(super) fn active(&self, node: NodeId) -> Option<LinkId> {
-        self.routes.get(&node)?.active().map(|active| active.link)
+        Some(self.connections(node)?.active?.link)
     }
 
     /// The process at the other end of the connection in use to a node.
     pub(super) fn process(&self, node: NodeId) -> Option<u64> {
-        Some(self.routes.get(&node)?.active()?.process)
+        Some(self.connections(node)?.active?.process)
     }
 
     /// The connection in use to a node, and the spare one.
     pub(super) fn all_of(&self, node: NodeId) -> impl Iterator<Item = LinkId> {
-        self.connections(node).map(|it| it.link)
+        self.arrivals(node).map(|it| it.link)
     }
 
     /// The connections in use, by node.
@@ -273,13 +269,14 @@ impl Links {
         waiting.filter(|(_, messages)| *messages > 0)
     }
 
-    fn connections(&self, node: NodeId) -> impl Iterator<Item = Arrival> {
-        let connections = self
-            .routes
-            .get(&node)
-            .and_then(|it| it.connections.as_ref());
-        let both = connections.into_iter().flat_map(|it| [it.spare, it.active]);
-        both.flatten()
+    fn connections(&self, node: NodeId) -> Option<&Connections> {
+        self.routes.get(&node)?.connections.as_deref()
+    }
+
+    /// The spare connection to a node, and the one in use.
+    fn arrivals(&self, node: NodeId) -> impl Iterator<Item = Arrival> {
+        let both = self.connections(node).map(|it| [it.spare, it.active]);
+        both.into_iter().flatten().flatten()
     }
 
     fn route(&mut self, node: NodeId) -> &mut Route {
@@ -346,11 +343,11 @@ impl Links {
         }
         let outbox = self.outboxes.remove(&peer.node).unwrap_or_default();
         self.route(peer.node).address = Some(address);
-        let fresh = outbox
-            .into_iter()
-            .filter(|(since, _)| now.since(*since) < OUTBOX_AGE);
-        let sends = fresh.map(|(_, message)| Output::Act(Action::send(link, peer.node, message)));
-        out.extend(sends);
+        for (since, message) in outbox {
+            if now.since(since) < OUTBOX_AGE {
+                out.push(Output::Act(Action::send(link, peer.node, message)));
+            }
+        }
     }
 
     /// A connection beside the direct one, for the messages of the hosts.
@@ -382,7 +379,7 @@ impl Links {
         let Some(node) = self.nodes.remove(&link) else {
             return;
         };
-        let has_direct = (self.connections(node)).any(|it| it.link != link && it.relay.is_none());
+        let has_direct = (self.arrivals(node)).any(|it| it.link != link && it.relay.is_none());
         let was_direct = !has_direct && self.direct.remove(&node).is_some();
         let was_detour = self.detours.remove(&link);
         let route = self.routes.get_mut(&node);
@@ -418,10 +415,7 @@ impl Links {
 
     /// Drops the route to a former member once no connection with it is left.
     fn remove_if_gone(&mut self, node: NodeId) {
-        let connections = self
-            .routes
-            .get(&node)
-            .and_then(|it| it.connections.as_ref());
+        let connections = self.connections(node);
         let is_unused = connections.is_some_and(|it| it.is_gone && it.active.is_none());
         if is_unused && !self.keep.contains(&node) {
             self.routes.remove(&node);
@@ -509,23 +503,27 @@ impl Links {
         self.dial(now, to, out);
     }
 
-    /// Notes a dial, unless one is under way.
-    fn begins_dial(&mut self, address: SocketAddr) -> bool {
-        let is_new = !self.dialing.contains_key(&address);
-        self.dialing.entry(address).or_insert(true);
-        is_new
+    /// Dials an address, unless it is this node's own or a dial of it is under way (I2).
+    fn dial_address(
+        &mut self,
+        address: SocketAddr,
+        expected: Option<NodeId>,
+        out: &mut Vec<Output>,
+    ) {
+        if address != self.my_address && !self.dialing.contains_key(&address) {
+            self.dialing.insert(address, true);
+            out.push(Output::Act(Action::Dial { address, expected }));
+        }
     }
 
+    /// Dials a node without a connection, once its backoff has passed.
     fn dial(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
-        let Some(route) = self.routes.get(&node) else {
-            return;
-        };
-        let Some(address) = route.address else { return };
-        let connections = route.connections.as_ref();
-        let may = connections.is_none_or(|it| it.active.is_none() && now >= it.dial_after);
-        let wanted = may && address != self.my_address;
-        if wanted && self.begins_dial(address) {
-            out.push(dial(address, Some(node)));
+        let is_due = |it: &Connections| it.active.is_none() && now >= it.dial_after;
+        if let Some(route) = self.routes.get(&node)
+            && let Some(address) = route.address
+            && route.connections.as_deref().is_none_or(is_due)
+        {
+            self.dial_address(address, Some(node), out);
         }
     }
 }
@@ -557,10 +555,6 @@ fn settle(me: NodeId, new: Arrival, old: Arrival) -> Settled {
 
 fn hang_up(link: LinkId) -> Output {
     Output::Act(Action::Hangup { link })
-}
-
-fn dial(address: SocketAddr, expected: Option<NodeId>) -> Output {
-    Output::Act(Action::Dial { address, expected })
 }
 
 #[cfg(test)]
@@ -819,7 +813,10 @@ mod tests {
                 address: address(3),
             },
         );
-        let dial = dial(address(3), Some(NodeId(3)));
+        let dial = Output::Act(Action::Dial {
+            address: address(3),
+            expected: Some(NodeId(3)),
+        });
         assert_eq!(step(&mut links, 0, send(3, 1)), [dial]);
         for probe in 2..100 {
             assert_eq!(step(&mut links, 900, send(3, probe)), []);

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::config::FRAME_MARGIN;
-use super::dispatch::{Work, send};
+use super::dispatch::{REVIEW_PLACEMENT, Work, send};
 use super::machines::MachineWork;
 use super::{Action, Answer, Node, Refusal};
 use crate::control::{
@@ -26,9 +26,6 @@ use crate::raft::{Snapshot, Unconfirmed};
 use crate::voters::VoterChange;
 use crate::wire::{Message, codec};
 use crate::{balance, membership, placement, raft};
-
-/// Tells placement that the control state has changed.
-const REVIEW_PLACEMENT: Work = Work::Placement(placement::Input::Changed);
 
 /// Uncommitted `Settle` commands of one node. Each can take a millisecond to apply, so thousands
 /// would stall every voter. The coordinator's next one covers one that is refused.
@@ -204,8 +201,7 @@ impl Node {
         if self.recorded_bootstrap_id.is_none()
             && let Some(id) = self.control.state().bootstrap_id()
         {
-            let (lsn, record) = (self.gate.write(), durable::Record::BootstrapId(id));
-            self.out.push(Action::Persist { lsn, record });
+            self.persist(durable::Record::BootstrapId(id));
         }
     }
 

@@ -116,19 +116,25 @@ impl Node {
         index: LogIndex,
         part: &[u8],
         is_last: bool,
-    ) -> (Result<Answer, Refusal>, Option<Work>) {
+    ) -> Result<Answer, Refusal> {
         let Some(saving) = self.saving.as_mut().filter(|it| it.index == index) else {
             // A leader's snapshot has come first.
-            return (Ok(Answer::Noted), None);
+            return Ok(Answer::Noted);
         };
         if !saving.has_room(part.len()) {
-            return (Err(Refusal::Invalid(Refused::Full)), saving.refuse());
+            if let Some(refused) = saving.refuse() {
+                self.dispatch(refused);
+            }
+            return Err(Refusal::Invalid(Refused::Full));
         }
         if let Some((bytes, is_whole)) = saving.machines.get_mut(machine) {
             bytes.extend_from_slice(part);
             *is_whole = is_last;
         }
-        (Ok(Answer::Noted), self.saved())
+        if let Some(compact) = self.saved() {
+            self.dispatch(compact);
+        }
+        Ok(Answer::Noted)
     }
 
     /// The snapshot, once every machine is saved.

@@ -38,7 +38,7 @@ mod log;
 mod machines;
 mod view;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -315,7 +315,7 @@ impl Node {
         let new_log = begin_log(&config, &mut past, &seed);
         let raft = begin_raft(me, &config, past, &seed, now);
         let random = seed.stream(Stream::Control);
-        let voters: BTreeSet<NodeId> = raft.voters().iter().collect();
+        let voters = raft.voters().iter().collect();
         let links = Links::new(me.node, address, voters, seed.stream(Stream::Links));
         let gossip = Gossip::new(config.gossip.clone(), me, seed.stream(Stream::Gossip));
         let cluster = Cluster::of(now, me, &membership, &gossip, links.direct(), &raft, &state);
@@ -414,8 +414,7 @@ impl Node {
                     is_refused,
                 };
                 self.dispatch(Work::Links(failed));
-                let failed = health::Input::DialFailed(address);
-                self.dispatch(Work::Health(failed));
+                self.dispatch(Work::Health(health::Input::DialFailed(address)));
                 self.on_dial_ended(address, None);
             }
             Event::Received { link, message } => self.on_received(link, message),
@@ -439,9 +438,7 @@ impl Node {
                 self.dispatch(Work::Raft(raft::Input::SlowSync(durable::STALL_TIMEOUT)));
                 self.dispatch(Work::Raft(raft::Input::DiskStalled));
             }
-            Event::Command { ticket, command } if self.started => {
-                self.on_command(ticket, command);
-            }
+            Event::Command { ticket, command } if self.started => self.on_command(ticket, command),
             Event::Command { ticket, command } => self.early.push((ticket, command)),
         }
         self.poll_leave();
@@ -475,11 +472,9 @@ impl Node {
     /// Persists what must be durable before this node sends anything.
     fn record_start(&mut self) {
         self.recorded = true;
-        let boot = Record::Boot { boot: self.me.boot };
-        let new_log = self.new_log.take().map(Record::Raft);
-        for record in [boot].into_iter().chain(new_log) {
-            let lsn = self.gate.write();
-            self.out.push(Action::Persist { lsn, record });
+        self.persist(Record::Boot { boot: self.me.boot });
+        if let Some(new_log) = self.new_log.take() {
+            self.persist(Record::Raft(new_log));
         }
         self.gate.hold(Held::Start);
         if let Some(Ok(begun)) = self.raft.snapshot().map(durable::read) {
@@ -494,8 +489,7 @@ impl Node {
     fn record_boot_after(&mut self, before: u64) {
         let boot = self.membership.incarnation().boot();
         if before < boot && boot <= CLOCK_BOOT_MAX - u64::from(u32::MAX) {
-            let (lsn, record) = (self.gate.write(), Record::Boot { boot });
-            self.out.push(Action::Persist { lsn, record });
+            self.persist(Record::Boot { boot });
         }
     }
 
@@ -606,8 +600,7 @@ impl Node {
                 return self.on_admission_info(from, &info);
             }
             Message::Control(message) => {
-                let received = control::Input::Received { from, message };
-                return self.dispatch_control(received);
+                return self.dispatch_control(control::Input::Received { from, message });
             }
             Message::Gossip(message) => Work::Gossip(gossip::Input::Received { from, message }),
         };
@@ -641,13 +634,10 @@ impl Node {
                 self.dispatch(Work::Membership(membership::Input::Join { seeds }));
                 return self.cancel_leave();
             }
-            Command::Leave if self.leaving.is_none() => {
-                return self.on_leave(ticket);
-            }
+            Command::Leave if self.leaving.is_none() => return self.on_leave(ticket),
             Command::TransferLeadership { to } if self.transferring.is_none() => {
                 self.transferring = Some(ticket);
-                let transfer = raft::Input::Transfer { to };
-                return self.dispatch(Work::Raft(transfer));
+                return self.dispatch(Work::Raft(raft::Input::Transfer { to }));
             }
             Command::Join { .. } | Command::Leave | Command::TransferLeadership { .. } => {
                 Err(Refusal::Pending)
@@ -681,9 +671,7 @@ impl Node {
                 self.dispatch(Work::Health(health::Input::Measured(links)));
                 Ok(Answer::Noted)
             }
-            Command::AddNode { node, address } => {
-                return self.on_add_node(ticket, node, address);
-            }
+            Command::AddNode { node, address } => return self.on_add_node(ticket, node, address),
             Command::Members => Ok(Answer::Members(self.membership.members().collect())),
             Command::Status => Ok(Answer::Status(self.view().status())),
             Command::SetState { key, value } => self
@@ -698,22 +686,14 @@ impl Node {
                 .change_offer(change)
                 .map(|version| Answer::StateSet { version }),
             Command::ReadState { of, prefix } => Ok(Answer::State(self.read_state(of, &prefix))),
-            Command::ReadLatest { key } => {
-                return self.on_read_latest(ticket, Some(key));
-            }
+            Command::ReadLatest { key } => return self.on_read_latest(ticket, Some(key)),
             Command::ConfirmRead => return self.on_read_latest(ticket, None),
             Command::MachineSaved {
                 machine,
                 index,
                 part,
                 is_last,
-            } => {
-                let (answer, work) = self.on_machine_saved(&machine, index, &part, is_last);
-                if let Some(work) = work {
-                    self.dispatch(work);
-                }
-                answer
-            }
+            } => self.on_machine_saved(&machine, index, &part, is_last),
             Command::Backup { offset: 0 } => {
                 if self.backups.len() < BACKUPS_MAX {
                     return self.backups.push((ticket, self.control.state().applied()));
@@ -744,6 +724,17 @@ impl Node {
         let entries = self.gossip.entries(of, prefix);
         let of_hosts = entries.filter(|entry| !entry.key.starts_with(RESERVED_PREFIX));
         of_hosts.collect()
+    }
+
+    /// Appends a record to the log. Promises made from now on wait until it is durable.
+    fn persist(&mut self, record: Record) {
+        let lsn = self.gate.write();
+        self.out.push(Action::Persist { lsn, record });
+    }
+
+    /// Sends over this very connection, without a dial or an outbox.
+    fn send_over(&mut self, link: LinkId, to: NodeId, message: Message) {
+        self.out.push(Action::send(link, to, message));
     }
 
     fn reply(&mut self, ticket: Ticket, answer: Result<Answer, Refusal>) {
