@@ -113,6 +113,11 @@ impl<'a> Cluster<'a> {
             .is_some_and(|it| it.peer() == peer)
     }
 
+    /// Whether a node is a live member and a witness.
+    pub(crate) fn is_live_witness(&self, node: NodeId) -> bool {
+        self.live_member(node).is_some_and(|it| it.is_witness)
+    }
+
     /// Whether a node has left by itself, so that it does not come back soon.
     pub(crate) fn has_left(&self, node: NodeId) -> bool {
         let member = self.membership.member(node);

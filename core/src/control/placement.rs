@@ -256,6 +256,11 @@ impl PlacementState {
         self.draining.get(&peer.node) == Some(&peer.boot) || self.restart_of(peer).is_some()
     }
 
+    /// The boots that a [`PlacementCommand::Drain`] names, without one that a plan restarts.
+    pub(crate) fn draining_boots(&self) -> impl Iterator<Item = Peer> {
+        (self.draining.iter()).map(|(&node, &boot)| Peer { node, boot })
+    }
+
     /// How long a boot may act on a role after it last asked whether it still holds it.
     #[must_use]
     pub fn lease_of(&self, peer: Peer) -> Duration {

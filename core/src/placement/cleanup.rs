@@ -44,9 +44,9 @@ fn next_command(review: &Review) -> Option<Command> {
         let member = cluster.membership.member(peer.node);
         member.is_some_and(|it| it.peer().boot >= peer.boot && it.state == State::Left)
     };
-    let draining = &cluster.state.placement().draining;
-    let is_crowded = draining.len() > DRAINING_MAX / 2;
-    let mut draining = draining.iter().map(|(&node, &boot)| Peer { node, boot });
+    let placement = cluster.state.placement();
+    let is_crowded = placement.draining.len() > DRAINING_MAX / 2;
+    let mut draining = placement.draining_boots();
     if let Some(peer) = draining.find(|it| has_left(*it) || is_crowded && is_gone(*it)) {
         return Some(Command::Placement(PlacementCommand::EndDrain { peer }));
     }

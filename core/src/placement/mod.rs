@@ -18,7 +18,6 @@
 //! notified. It grants "primary" to n3 at once, and lets a learner vote in n2's place after 30 s.
 
 mod cleanup;
-mod drain;
 mod lease;
 mod outage;
 mod restart;
@@ -48,7 +47,6 @@ use crate::metric::metrics;
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::ChangeRefused;
 use cleanup::Cleanup;
-use drain::OwnDrain;
 use lease::Lease;
 use outage::Outage;
 use restart::Restarts;
@@ -211,11 +209,12 @@ pub struct Placer {
     sessions: SessionPlacement,
     restarts: Restarts,
     cleanup: Cleanup,
-    own_drain: OwnDrain,
     lease: Lease,
     advisor: Advisor,
     /// The last plan reported to the host.
-    reported: Option<RestartPlan>,
+    reported_plan: Option<RestartPlan>,
+    /// The `restart` of the last [`Notice::Drained`] about the present drain of this node.
+    reported_drain: Option<Option<LogIndex>>,
     /// The last entry that the log had at the start of this node.
     recovered: LogIndex,
     /// The nodes that requests avoid.
@@ -256,7 +255,7 @@ impl Placer {
                 }
             }
         }
-        self.own_drain.review(cluster, out);
+        self.report_drained(cluster, out);
         self.lease.review(now, cluster, out);
         self.advisor.review(now, cluster, out);
         self.report_draining(cluster, out);
@@ -363,15 +362,33 @@ impl Placer {
         }
     }
 
+    /// Tells the host when this node drains and has nothing left to give away, and again when its
+    /// turn in a rolling restart begins or ends meanwhile.
+    ///
+    /// Draining is an entry of the log, so that every node knows it: Raft on this node hands over
+    /// leadership, the leader moves the roles, and requests go elsewhere.
+    fn report_drained(&mut self, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
+        if !cluster.is_draining(cluster.me) {
+            self.reported_drain = None;
+            return;
+        }
+        let plan = cluster.state.placement().restart_of(cluster.me);
+        let restart = plan.map(|plan| plan.id);
+        let is_leader = cluster.leader == Some(cluster.me.node);
+        if self.reported_drain != Some(restart) && !cluster.holds_any_role() && !is_leader {
+            self.reported_drain = Some(restart);
+            out.push(Output::Notify(Notice::Drained { restart }));
+        }
+    }
+
     /// Reports the nodes that have begun or ceased to drain.
     fn report_draining(&mut self, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let placement = cluster.state.placement();
         let turn = placement.running_restart().and_then(|plan| plan.current);
-        let draining = placement.draining.iter();
-        let draining = draining.map(|(&node, &boot)| Peer { node, boot });
+        let draining = placement.draining_boots().chain(turn);
         // The log also names boots that have ended, and Raft does not tell boots apart.
         let is_live = |peer: &Peer| *peer == cluster.me || cluster.is_live(*peer);
-        let avoided: BTreeSet<Peer> = draining.chain(turn).filter(is_live).collect();
+        let avoided: BTreeSet<Peer> = draining.filter(is_live).collect();
         for &peer in avoided.symmetric_difference(&self.avoided) {
             let is_draining = avoided.contains(&peer);
             out.push(Output::Avoid { peer, is_draining });
@@ -382,10 +399,10 @@ impl Placer {
     /// Reports the progress of a rolling restart.
     fn report_restart(&mut self, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let restart = &cluster.state.placement().restart;
-        if *restart == self.reported {
+        if *restart == self.reported_plan {
             return;
         }
-        let before = core::mem::replace(&mut self.reported, restart.clone());
+        let before = core::mem::replace(&mut self.reported_plan, restart.clone());
         let Some(plan) = restart else { return };
         let last = match plan.end.is_none() || before.is_some_and(|it| it.id == plan.id) {
             true => cluster.state.applied(),

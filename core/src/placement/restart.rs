@@ -135,14 +135,9 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
         return Err(RestartEnd::NotBack { node });
     }
     let spare = usize::from(cluster.voters.now().len() >= SPARE_FROM);
-    let (healthy, needed) = count_without(node, spare, cluster, |it| is_healthy(it, cluster));
-    let is_needed = cluster.voters.contains(node) && healthy < needed;
+    let (is_needed, too_few) = count_without(node, spare, cluster, |it| is_healthy(it, cluster));
     match is_needed || cluster.voters.is_joint() {
-        true => Err(RestartEnd::TooFewVoters {
-            node,
-            healthy,
-            needed,
-        }),
+        true => Err(too_few),
         false => Ok(next),
     }
 }
@@ -153,35 +148,36 @@ fn needed_for_quorum(peer: Peer, cluster: &Cluster<'_>) -> Option<RestartEnd> {
     let (node, members) = (peer.node, cluster.membership);
     // A new leader may not know a voter yet.
     let may_live = |other| members.member(other).is_none_or(|it| it.state.is_live());
-    let (healthy, needed) = count_without(node, 0, cluster, may_live);
-    let is_needed = cluster.is_live(peer) && cluster.voters.contains(node) && healthy < needed;
-    is_needed.then_some(RestartEnd::TooFewVoters {
-        node,
-        healthy,
-        needed,
-    })
+    let (is_needed, too_few) = count_without(node, 0, cluster, may_live);
+    (is_needed && cluster.is_live(peer)).then_some(too_few)
 }
 
-/// How many voters other than `node` count, and how many make a majority plus `spare`.
+/// Whether `node` votes and the other voters that count are fewer than a majority plus `spare`.
+/// Also returns these numbers, as the end of a plan.
 fn count_without(
     node: NodeId,
     spare: usize,
     cluster: &Cluster<'_>,
     counts: impl Fn(NodeId) -> bool,
-) -> (u32, u32) {
+) -> (bool, RestartEnd) {
     let voters = cluster.voters.now();
     let others = voters.iter().filter(|it| **it != node && counts(**it));
     let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
-    (count(others.count()), count(majority(voters.len()) + spare))
+    let (healthy, needed) = (count(others.count()), count(majority(voters.len()) + spare));
+    let too_few = RestartEnd::TooFewVoters {
+        node,
+        healthy,
+        needed,
+    };
+    (cluster.voters.contains(node) && healthy < needed, too_few)
 }
 
 /// Whether a node is a member that nobody suspects, whose disk does not stall, and that follows the
 /// log, if it votes.
 fn is_healthy(node: NodeId, cluster: &Cluster<'_>) -> bool {
-    let placement = cluster.state.placement();
     let is_alive = |member: Member| {
         let is_alive = member.state == State::Alive || node == cluster.me.node;
-        is_alive && !placement.is_draining(member.peer()) && !is_stalled(cluster, member.peer())
+        is_alive && !cluster.is_draining(member.peer()) && !is_stalled(cluster, member.peer())
     };
     !cluster.behind.contains(&node) && cluster.membership.member(node).is_some_and(is_alive)
 }

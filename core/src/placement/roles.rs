@@ -134,17 +134,15 @@ impl Roles {
         let state = cluster.state.role(&spec.name).unwrap_or_default();
         let (role, expected) = (spec.name.clone(), state.epoch);
         let placement = cluster.state.placement();
+        let expired = placement.expired.get(&role);
         let lease = match state.holder {
             Some(holder) => placement.lease_of(holder),
-            None => placement
-                .expired
-                .get(&role)
-                .map_or(Duration::ZERO, |it| it.lease),
+            None => expired.map_or(Duration::ZERO, |it| it.lease),
         };
         // When the holder of an exclusive role has stopped, if it does not ask again (I4).
         let lease_end = || self.lease_start(&role, state.holder, review) + lease + lease / 10;
         // An earlier leader may have had another spec.
-        let stopped = (spec.exclusive || placement.expired.contains_key(&role)).then(lease_end);
+        let stopped = (spec.exclusive || expired.is_some()).then(lease_end);
         if self.under_way.contains_key(&role) && !mutant!(TwoGrantsUnderWay) {
             return;
         }
@@ -181,7 +179,7 @@ impl Roles {
                 return review.propose(Command::Placement(expire));
             }
         } else if let Some(stopped) = stopped.filter(|stopped| now < *stopped)
-            && placement.expired.contains_key(&role)
+            && expired.is_some()
             && !mutant!(ExclusiveRoleHurries)
         {
             return review.again_at(stopped);
@@ -244,7 +242,7 @@ impl Roles {
             Some(_) => review.outage.grace_end(node, cluster).is_some(),
         };
         let me = cluster.me.node;
-        let is_witness = cluster.live_member(me).is_some_and(|it| it.is_witness);
+        let is_witness = cluster.is_live_witness(me);
         spec.placement == Placement::Voter
             && review.outage.is_catching_up(now)
             && (report(me).is_some() || is_witness || cluster.voters.iter().any(has_data))
@@ -296,11 +294,8 @@ fn report(peer: Peer, role: &RoleName, cluster: &Cluster<'_>) -> Option<Candidat
 /// If the disk of a holder stalls: when it has stopped, unless it asks for a renewal again (I5).
 fn lease_end_in_stall(holder: Peer, lease: Duration, review: &Review) -> Option<Time> {
     let cluster = review.cluster;
-    let requests = cluster
-        .lease_requests
-        .filter(|_| is_stalled(cluster, holder))?;
-    let asked = requests.get(&holder.node).copied();
-    Some(asked.unwrap_or(review.leading) + lease + lease / 10)
+    let asked = cluster.lease_requests?.get(&holder.node).copied();
+    is_stalled(cluster, holder).then(|| asked.unwrap_or(review.leading) + lease + lease / 10)
 }
 
 /// Whether `new` can serve a role in place of the stalled `old`, and reports as much data (I5).
@@ -341,7 +336,7 @@ pub(super) fn are_with_leader(configured: &[RoleSpec], leader: NodeId, cluster: 
 
 fn is_well_placed(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool {
     // The host of a node that drains stops what the role protects, and releases it.
-    if spec.exclusive && cluster.is_live(holder) && cluster.state.placement().is_draining(holder) {
+    if spec.exclusive && cluster.is_live(holder) && cluster.is_draining(holder) {
         return true;
     }
     match spec.placement {
@@ -365,6 +360,5 @@ fn serving(node: NodeId, cluster: &Cluster<'_>) -> Option<Peer> {
     let peer = member.peer();
     // This node has adopted a later boot that its peers remember, and its host does not run that.
     let is_adopted = node == cluster.me.node && peer != cluster.me;
-    let is_draining = cluster.state.placement().is_draining(peer);
-    (!member.is_witness && !is_adopted && !is_draining).then_some(peer)
+    (!member.is_witness && !is_adopted && !cluster.is_draining(peer)).then_some(peer)
 }

@@ -168,6 +168,11 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// What is known of this very boot.
+    fn member(&self, peer: Peer) -> Option<&'a Member> {
+        self.members.get(&peer.node).filter(|it| it.peer() == peer)
+    }
+
     fn has_unknown_holder(&self) -> bool {
         self.held.keys().any(|peer| {
             let member = self.members.get(&peer.node);
@@ -181,18 +186,14 @@ impl<'a> Plan<'a> {
 
     /// Whether every holder is alive, follows the log and does not drain.
     fn are_holders_healthy(&self) -> bool {
-        self.held.keys().all(|peer| {
-            let member = self.members.get(&peer.node);
-            member.is_some_and(|it| it.peer() == *peer && self.is_healthy(it))
-        })
+        let is_healthy = |peer: &Peer| self.member(*peer).is_some_and(|it| self.is_healthy(it));
+        self.held.keys().all(is_healthy)
     }
 
     /// What the members that are healthy hold, even if it is nothing.
     fn held_by_all(&self) -> BTreeMap<Peer, BucketCounts> {
         let healthy = self.members.values().filter(|it| self.is_healthy(it));
-        healthy
-            .map(|it| (it.peer(), self.held(it.peer())))
-            .collect()
+        BTreeMap::from_iter(healthy.map(|it| (it.peer(), self.held(it.peer()))))
     }
 
     /// The buckets that need another owner or backup, or whose move is cancelled.
@@ -250,17 +251,14 @@ impl<'a> Plan<'a> {
             return cancelled.map(|it| with_target(number, it, None));
         }
         if let (Some(owner), Some(_draining), Some(bucket)) = (owner, backup, bucket) {
-            let (best, target) = (
-                self.candidate(number, AS_BACKUP, Some(owner)),
-                bucket.target,
-            );
+            let target = bucket.target;
             // A suspect refutes and can be the target, or it dies and the backup may be needed.
-            let is_in_doubt = |it: &Member| it.state == State::Suspect && !it.is_witness;
-            if let Some(best) = best {
+            let is_suspect = |it: &Member| it.state == State::Suspect && !it.is_witness;
+            if let Some(best) = self.candidate(number, AS_BACKUP, Some(owner)) {
                 let stays = target.is_some_and(|it| self.is_as_fit(it.peer, best));
                 self.held.entry(best).or_default()[AS_TARGET] += usize::from(!stays);
                 return (!stays).then(|| with_target(number, bucket, Some(best)));
-            } else if self.members.values().any(is_in_doubt) {
+            } else if self.members.values().any(is_suspect) {
                 return target.map(|_| with_target(number, bucket, None));
             }
         }
@@ -346,8 +344,7 @@ impl<'a> Plan<'a> {
 
     /// Whether a process is declared dead. Unlike one that has left or restarted, it may still run.
     fn is_dead(&self, peer: Peer) -> bool {
-        let member = self.members.get(&peer.node);
-        member.is_some_and(|it| it.peer() == peer && it.state == State::Dead)
+        self.member(peer).is_some_and(|it| it.state == State::Dead)
     }
 
     /// The best eligible member: one that follows the log, then one outside the zone of `beside`,
@@ -379,8 +376,7 @@ impl<'a> Plan<'a> {
 
     /// Whether a target is still eligible, and follows the log if the best candidate does.
     fn is_as_fit(&self, target: Peer, best: Peer) -> bool {
-        let member = self.members.get(&target.node);
-        member.is_some_and(|it| it.peer() == target && self.is_eligible(it))
+        self.member(target).is_some_and(|it| self.is_eligible(it))
             && self.lagging.contains(&target) <= self.lagging.contains(&best)
     }
 

@@ -149,7 +149,7 @@ impl VoterManagement {
         let change = change.or_else(|| self.replace_lone_witness(cluster));
         let rebalance = self.rebalance(review);
         let mut change = change.or(rebalance);
-        let is_witness = |node: &NodeId| cluster.live_member(*node).is_some_and(|it| it.is_witness);
+        let is_witness = |node: &NodeId| cluster.is_live_witness(*node);
         if let Some((_, end)) = review.outage.in_doubt(cluster).next()
             && change.take_if(|it| it.add.iter().any(is_witness)).is_some()
         {
@@ -261,7 +261,7 @@ impl VoterManagement {
     /// The change that replaces this leader, if it is a witness and the only voter (I4).
     fn replace_lone_witness(&self, cluster: &Cluster<'_>) -> Option<VoterChange> {
         let me = cluster.me.node;
-        if !cluster.voters.is_only(me) || !cluster.live_member(me)?.is_witness {
+        if !cluster.voters.is_only(me) || !cluster.is_live_witness(me) {
             return None;
         }
         let swap = swap(&self.spares(cluster), cluster.voters.now(), 1, cluster);
