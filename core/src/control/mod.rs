@@ -199,22 +199,11 @@ pub enum Output {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ProposalResult {
     /// Its entry is committed and applied.
-    Applied {
-        /// Its entry.
-        index: LogIndex,
-        /// What it did.
-        outcome: Outcome,
-    },
+    Applied(Applied),
     /// No answer in time; it may still take effect.
     Unknown,
     /// Too many proposals wait, here or at the leader; it has no effect.
     Busy,
-}
-
-impl From<Applied> for ProposalResult {
-    fn from(Applied { index, outcome }: Applied) -> ProposalResult {
-        ProposalResult::Applied { index, outcome }
-    }
 }
 
 metrics! {
@@ -307,8 +296,7 @@ impl Control {
             }
             Input::Refused { envelope, refused } => {
                 self.on_not_appended(envelope.key());
-                let (index, outcome) = (LogIndex(0), Err(refused));
-                self.answer(envelope.key(), Applied { index, outcome }, out);
+                self.answer(envelope.key(), not_appended(refused), out);
             }
             Input::Leader(leader) => self.on_leader(now, leader, out),
             Input::Restored(state) => self.on_restored(*state, out),
@@ -351,7 +339,7 @@ impl Control {
             if !is_applied(&own.envelope) {
                 applied.outcome = Err(Refused::Superseded);
             }
-            self.reply(&own, &applied.into(), out);
+            self.reply(&own, &ProposalResult::Applied(applied), out);
         }
     }
 
@@ -373,7 +361,7 @@ impl Control {
     #[must_use]
     pub fn is_retry(&self, client: ClientId, request: RequestId, epoch: Epoch) -> bool {
         self.state.last_request(client) == Some(request)
-            || self.pending.contains((client, request, epoch))
+            || self.pending.get((client, request, epoch)).is_some()
             || self.forwarded.contains_key(&(client, request, epoch))
     }
 
@@ -388,7 +376,7 @@ impl Control {
             for key in self.pending.keys(|it| it.give_up_at <= now) {
                 // Its entry may still commit: a repetition must not be appended again.
                 if self.is_appended(key)
-                    && let Some(own) = self.pending.get_mut(key)
+                    && let Some(own) = self.pending.get(key)
                 {
                     self.forwarded.insert(key, (self.me, own.envelope.clone()));
                 }
@@ -418,12 +406,11 @@ impl Control {
         if let Some((client, request)) = request {
             let key = (client, request, command.epoch());
             if let Some(applied) = self.state.remembered(key, &command) {
-                return Some(applied.into());
+                return Some(ProposalResult::Applied(applied));
             }
             if let Some(first) = self.pending.get_mut(key) {
                 if first.envelope.command != command {
-                    let (index, outcome) = (LogIndex(0), Err(Refused::Superseded));
-                    return Some(ProposalResult::Applied { index, outcome });
+                    return Some(ProposalResult::Applied(not_appended(Refused::Superseded)));
                 }
                 if first.repeated.len() + 1 >= limit {
                     return Some(ProposalResult::Busy);
@@ -498,7 +485,7 @@ impl Control {
         let mut room = REPEATED_BYTES_MAX;
         // Oldest first: a later proposal may undo one that the host has given up on.
         let mut keys = pending.keys(|_| true);
-        keys.sort_by_cached_key(|key| (pending.get_mut(*key).map(|it| it.give_up_at), key.1));
+        keys.sort_by_cached_key(|key| (pending.get(*key).map(|it| it.give_up_at), key.1));
         for key in keys {
             if let Some(proposal) = pending.get_mut(key) {
                 let bytes = codec::encoded_len(&*proposal.envelope).max(FORWARD_BYTES_MIN);
@@ -560,9 +547,8 @@ impl Control {
     }
 
     /// Whether this leader has appended a proposal, and not yet applied it.
-    fn is_appended(&mut self, key: Key) -> bool {
-        let own = self.pending.get_mut(key);
-        own.is_some_and(|it| it.is_appended) || self.forwarded.contains_key(&key)
+    fn is_appended(&self, key: Key) -> bool {
+        self.pending.get(key).is_some_and(|it| it.is_appended) || self.forwarded.contains_key(&key)
     }
 
     /// Gives up the leader's own changes of the voters that Raft has deferred: no vote moves in a
@@ -674,10 +660,10 @@ impl Control {
             out.push(Output::Coordinators(all));
         }
         for key in self.pending.keys(|_| true) {
-            if let Some(own) = self.pending.get_mut(key)
+            if let Some(own) = self.pending.get(key)
                 && let Some(applied) = self.state.remembered(key, &own.envelope.command)
             {
-                self.end(key, applied.into(), out);
+                self.end(key, ProposalResult::Applied(applied), out);
             }
         }
     }
@@ -709,7 +695,7 @@ impl Control {
     /// forwarded once: otherwise another leader may have appended it. In that case the node waits
     /// until there is room, and gives up what this leader will never append.
     fn on_leader_answer(&mut self, key: Key, applied: Applied, out: &mut Vec<Output>) {
-        let is_certain = self.pending.get_mut(key).is_some_and(|it| it.tries == 1);
+        let is_certain = self.pending.get(key).is_some_and(|it| it.tries == 1);
         let result = match applied.outcome {
             Err(Refused::Backlog) if !is_certain => return,
             Err(Refused::Backlog) => ProposalResult::Busy,
@@ -720,7 +706,7 @@ impl Control {
                 | Refused::RemovesVoter
                 | Refused::OutOfBounds,
             ) if !is_certain && applied.index == LogIndex(0) => ProposalResult::Unknown,
-            Ok(_) | Err(_) => applied.into(),
+            Ok(_) | Err(_) => ProposalResult::Applied(applied),
         };
         self.end(key, result, out);
     }
@@ -732,32 +718,29 @@ impl Control {
     }
 
     /// Answers the tickets of a proposal that has left `pending`.
-    fn reply(&mut self, proposal: &Proposal, result: &ProposalResult, out: &mut Vec<Output>) {
+    fn reply(&mut self, proposal: &Proposal, mut result: &ProposalResult, out: &mut Vec<Output>) {
         // The host's machine replies when this node has the entry. A snapshot may bring it, and
         // holds only the last reply of each client. So the pool reserves the id until then.
         let awaited = match result {
-            ProposalResult::Applied {
+            ProposalResult::Applied(Applied {
                 index,
                 outcome: Ok(Effect::MachineCommandCommitted),
-            } => Some(*index).filter(|it| *it > self.state.applied()),
-            ProposalResult::Applied { .. } | ProposalResult::Unknown | ProposalResult::Busy => None,
+            }) => Some(*index).filter(|it| *it > self.state.applied()),
+            ProposalResult::Applied(_) | ProposalResult::Unknown | ProposalResult::Busy => None,
         };
         let is_of_pool = self.client_ids.give_back(proposal.envelope.client, awaited);
         // For an id of the pool, `Superseded` means that the outcome was evicted: it is unknown.
-        let result = match result {
-            ProposalResult::Applied {
-                outcome: Err(Refused::Superseded),
-                ..
-            } if is_of_pool => &ProposalResult::Unknown,
-            ProposalResult::Applied { .. } | ProposalResult::Unknown | ProposalResult::Busy => {
-                result
-            }
-        };
+        if let ProposalResult::Applied(applied) = result
+            && matches!(applied.outcome, Err(Refused::Superseded))
+            && is_of_pool
+        {
+            result = &ProposalResult::Unknown;
+        }
         if self.pending.len() == 0 {
             self.forward_timer.stop();
             self.give_up_timer.stop();
             self.answered_up_to = None;
-        } else if !proposal.is_out_of_turn && matches!(result, ProposalResult::Applied { .. }) {
+        } else if !proposal.is_out_of_turn && matches!(result, ProposalResult::Applied(_)) {
             self.answered_up_to = self.answered_up_to.max(Some(proposal.give_up_at));
         }
         for &ticket in proposal.ticket.iter().chain(&proposal.repeated) {
@@ -765,6 +748,12 @@ impl Control {
             out.push(Output::Reply { ticket, result });
         }
     }
+}
+
+/// The result of a proposal that is refused before it gets an entry: its index is 0.
+fn not_appended(refused: Refused) -> Applied {
+    let (index, outcome) = (LogIndex(0), Err(refused));
+    Applied { index, outcome }
 }
 
 /// Whether a command can have no effect after a pending one. Of two grants that expect the same
@@ -857,10 +846,10 @@ mod tests {
     }
 
     fn passed(index: u64) -> ProposalResult {
-        ProposalResult::Applied {
+        ProposalResult::Applied(Applied {
             index: LogIndex(index),
             outcome: Ok(Effect::NoOp),
-        }
+        })
     }
 
     #[test]
@@ -1159,9 +1148,11 @@ mod tests {
                 holder: Some(OTHER),
             })
         };
-        let refused = |index| ProposalResult::Applied {
-            index: LogIndex(index),
-            outcome: stale(),
+        let refused = |index| {
+            ProposalResult::Applied(Applied {
+                index: LogIndex(index),
+                outcome: stale(),
+            })
         };
         let answer = |epoch, index, outcome| {
             Message::Answer(Answer {
@@ -1185,10 +1176,10 @@ mod tests {
         let written = Ok(Effect::Written { version: 1 });
         let (from, message) = (OTHER, answer(9, 11, written.clone()));
         let out = step(&mut follower, 4, Input::Received { from, message });
-        let result = ProposalResult::Applied {
+        let result = ProposalResult::Applied(Applied {
             index: LogIndex(11),
             outcome: written,
-        };
+        });
         assert_eq!(out, [reply(2, result)]);
 
         // The leader appends both tries, and tells each proposer what became of its own.
@@ -1417,7 +1408,7 @@ mod tests {
             command: Command::AdmitNode { node: OTHER },
         };
         let (index, outcome) = (LogIndex(0), Err(Refused::Superseded));
-        let refused = reply(2, ProposalResult::Applied { index, outcome });
+        let refused = reply(2, ProposalResult::Applied(Applied { index, outcome }));
         assert_eq!(step(&mut control, 1, other), [refused]);
         assert_eq!(commit(&mut control, 4, &envelope(1)), [reply(1, passed(4))]);
     }
@@ -1531,10 +1522,10 @@ mod tests {
             state: granted,
         };
         let outcome = Ok(Effect::NoOp);
-        let result = ProposalResult::Applied {
+        let result = ProposalResult::Applied(Applied {
             index: LogIndex(2),
             outcome,
-        };
+        });
         let answered = Output::Reply {
             ticket: Ticket(7),
             result,

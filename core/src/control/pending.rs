@@ -71,9 +71,10 @@ impl Pending {
         self.len += usize::from(replaced.is_none());
     }
 
-    pub(super) fn contains(&self, key: Key) -> bool {
+    pub(super) fn get(&self, key: Key) -> Option<&Proposal> {
         let slot = self.slots.get(usize::from(slot_of(key.0)));
-        matches!(slot, Some(Some(it)) if it.envelope.key() == key) || self.others.contains_key(&key)
+        let held = slot.and_then(|held| held.as_ref().filter(|it| it.envelope.key() == key));
+        held.or_else(|| self.others.get(&key))
     }
 
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Proposal> {
@@ -126,7 +127,7 @@ mod tests {
             });
             let key = envelope.key();
             assert_eq!(table.get_mut(key), map.get_mut(&key));
-            assert_eq!(table.contains(key), map.contains_key(&key));
+            assert_eq!(table.get(key).is_some(), map.contains_key(&key));
             if word & 0x100 == 0 {
                 assert_eq!(table.remove(key), map.remove(&key));
             } else {

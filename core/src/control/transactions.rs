@@ -250,13 +250,9 @@ impl Transactions {
 
     /// All coordinators that are held, each with the least epoch under which it can still commit.
     pub fn coordinators(&self) -> impl Iterator<Item = (Peer, Epoch)> {
+        let least = |epoch: &Epoch, is_open: bool| Epoch(epoch.0.saturating_add((!is_open).into()));
         let all = self.coordinators.iter();
-        all.map(|(epoch, it)| {
-            (
-                it.process,
-                Epoch(epoch.0.saturating_add((!it.is_open).into())),
-            )
-        })
+        all.map(move |(epoch, it)| (it.process, least(epoch, it.is_open)))
     }
 
     /// The coordinators with an open epoch, if they take more than half of the places.

@@ -14,7 +14,7 @@ use super::dispatch::{REVIEW_PLACEMENT, Work, send};
 use super::machines::MachineWork;
 use super::{Action, Answer, Node, Refusal};
 use crate::control::{
-    self, Command, Envelope, Output, ProposalResult, Refused, TransactionCommand,
+    self, Applied, Command, Envelope, Output, ProposalResult, Refused, TransactionCommand,
 };
 use crate::durable;
 use crate::durable::contents::Contents;
@@ -241,7 +241,7 @@ impl Node {
             }
             Output::Reply { ticket, result } => {
                 let answer = match result {
-                    ProposalResult::Applied { index, outcome } => {
+                    ProposalResult::Applied(Applied { index, outcome }) => {
                         Ok(Answer::Applied { index, outcome })
                     }
                     ProposalResult::Unknown => Err(Refusal::Unknown),
@@ -322,7 +322,7 @@ impl Node {
         if is_own_settle(command) && settles.count() >= SETTLES_MAX {
             return Some(Refused::Backlog);
         }
-        let is_superseded = |it: control::Applied| it.outcome == Err(Refused::Superseded);
+        let is_superseded = |it: Applied| it.outcome == Err(Refused::Superseded);
         match command {
             // These take effect when they are appended, before the dedup table could refuse them.
             Command::ChangeVoters(_) | Command::ForceVoters(_) | Command::DemoteVoter { .. }
@@ -430,7 +430,7 @@ impl Node {
 
     /// The answer to the demotion.
     fn on_demotion_answer(&mut self, result: &ProposalResult) -> Option<Work> {
-        if let ProposalResult::Applied { index, outcome } = result
+        if let ProposalResult::Applied(Applied { index, outcome }) = result
             && outcome.is_ok()
         {
             return Some(Work::Raft(raft::Input::Demoted { at: *index }));
