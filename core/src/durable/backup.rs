@@ -4,8 +4,8 @@
 //! magic   8 bytes   "QUORBAK" and the format, 1
 //! head              a frame (see `frame`), numbered by the last entry that the state holds; its
 //!                   body names the cluster and the snapshot, through the codec
-//! state             the bytes of the snapshot (see `contents`), whose length and checksum the head
-//!                   names
+//! state             the bytes of the snapshot (see `snapshot_encoding`), whose length and
+//!                   checksum the head names
 //! ```
 //!
 //! Later versions read this format, and older ones refuse a later format.
@@ -13,7 +13,7 @@
 use alloc::vec::Vec;
 
 use super::frame::{self, Frame};
-use super::snapshot_encoding::SnapshotError;
+use super::snapshot_encoding::{self, SnapshotError};
 use crate::id::ClusterId;
 use crate::payload::Payload;
 use crate::raft::{Assembly, Snapshot, SnapshotMeta};
@@ -80,7 +80,7 @@ impl Backup {
         if *snapshot.meta() != meta || Assembly::of(&meta).is_none() {
             return Err(BackupError::Damaged);
         }
-        super::read(&snapshot).map_err(BackupError::Unreadable)?;
+        snapshot_encoding::read(&snapshot).map_err(BackupError::Unreadable)?;
         Ok(Backup { cluster, snapshot })
     }
 }
@@ -93,7 +93,6 @@ mod tests {
 
     use super::*;
     use crate::control::State;
-    use crate::durable::{contents, snapshot_encoding};
     use crate::id::{LogIndex, NodeId, Term};
 
     fn backup() -> Backup {
@@ -103,7 +102,7 @@ mod tests {
     fn backup_at(index: LogIndex) -> Backup {
         let voters = BTreeSet::from([NodeId(1), NodeId(2)]);
         let control = snapshot_encoding::encode(&State::empty_at(index));
-        let state = contents::join(&control, &BTreeMap::new());
+        let state = snapshot_encoding::join(&control, &BTreeMap::new());
         Backup {
             cluster: ClusterId::new("prod-a").unwrap(),
             snapshot: Snapshot::new(index, Term(3), voters, state),

@@ -1,7 +1,6 @@
 //! Everything a node makes durable, as one ordered stream of records, and its recovery.
 
 pub mod backup;
-pub mod contents;
 pub(crate) mod frame;
 pub mod gate;
 pub mod recovery;
@@ -15,11 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::State;
 use crate::id::BootstrapId;
-use crate::level::Level;
-use crate::raft::{self, Snapshot};
-use crate::wire::codec;
-use contents::Contents;
+use crate::raft;
 use snapshot_encoding::SnapshotError;
+pub use snapshot_encoding::read;
 
 /// The driver reports a write that takes longer than this as a stall of the disk.
 pub const STALL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,23 +69,6 @@ impl Durable {
     }
 }
 
-/// Decodes the contents of a snapshot.
-///
-/// # Errors
-/// The state cannot be decoded, or belongs to another index than the snapshot.
-pub fn read(snapshot: &Snapshot) -> Result<Contents, SnapshotError> {
-    let contents = contents::split(snapshot.state())?;
-    match contents.state.applied() == snapshot.meta().index {
-        true => Ok(contents),
-        false => Err(SnapshotError::Impossible(0)),
-    }
-}
-
-/// The feature level that a snapshot names, even if this version cannot read the rest of it.
-pub(crate) fn level(snapshot: &Snapshot) -> Option<Level> {
-    snapshot_encoding::level(codec::borrow_first(snapshot.state())?.0)
-}
-
 #[cfg(test)]
 mod tests {
     use alloc::collections::BTreeSet;
@@ -98,7 +78,7 @@ mod tests {
     use super::*;
     use crate::id::{LogIndex, NodeId, Term};
     use crate::payload::Payload;
-    use crate::raft::Entry;
+    use crate::raft::{Entry, Snapshot};
 
     fn append(term: u64, indexes: &[u64]) -> Record {
         let entry = |index: &u64| Entry {

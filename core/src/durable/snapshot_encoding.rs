@@ -1,18 +1,24 @@
-//! The encoding of the control state in a snapshot.
+//! The bytes of a snapshot: the control state, then the states of the host's state machines.
 //!
 //! ```text
-//! format  u32   1
-//! applied u64   the last entry it holds the effect of
-//! items         each a length u32 and a body, through the codec
+//! control   u64 length, then
+//!   format  u32   1
+//!   applied u64   the last entry it holds the effect of
+//!   items         each a length u32 and a body, through the codec
+//! machines  each: u64 length, name; u64 length, bytes
 //! ```
 //!
-//! Little-endian. Equal states have equal bytes, on every node.
+//! Little-endian, the machines in the order of their names. Equal control states have equal bytes,
+//! on every node. Only the host can read a machine's bytes.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::control::{SnapshotItem, State};
-use crate::id::LogIndex;
+use crate::id::{LogIndex, MachineName};
 use crate::level::Level;
+use crate::payload::Payload;
+use crate::raft::Snapshot;
 use crate::wire::codec;
 
 const FORMAT: u32 = 1;
@@ -33,7 +39,62 @@ pub enum SnapshotError {
     Impossible(usize),
 }
 
-/// Encodes a state.
+/// What a snapshot holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contents {
+    /// The control state.
+    pub state: State,
+    /// The state of each state machine that the control state names.
+    pub machines: BTreeMap<MachineName, Payload>,
+}
+
+/// Joins the encoded control state and the states of the machines into a snapshot.
+#[must_use]
+pub fn join(control: &[u8], machines: &BTreeMap<MachineName, Vec<u8>>) -> Payload {
+    let mut fields = Vec::from([control]);
+    for (name, state) in machines {
+        fields.extend([name.as_str().as_bytes(), state]);
+    }
+    let lens = Vec::from_iter(fields.iter().map(|it| (it.len() as u64).to_le_bytes()));
+    let parts = lens
+        .iter()
+        .zip(fields)
+        .flat_map(|(len, field)| [&len[..], field]);
+    Payload::concat(&Vec::from_iter(parts))
+}
+
+/// Decodes the contents of a snapshot.
+///
+/// # Errors
+/// The state cannot be decoded, or belongs to another index than the snapshot.
+pub fn read(snapshot: &Snapshot) -> Result<Contents, SnapshotError> {
+    let contents = split(snapshot.state())?;
+    match contents.state.applied() == snapshot.meta().index {
+        true => Ok(contents),
+        false => Err(SnapshotError::Impossible(0)),
+    }
+}
+
+/// The reverse of [`join`]; total for any bytes.
+fn split(bytes: &Payload) -> Result<Contents, SnapshotError> {
+    let (control, mut rest) = codec::borrow_first(bytes).ok_or(SnapshotError::Unreadable(0))?;
+    let state = decode(control)?;
+    let mut machines = BTreeMap::new();
+    while !rest.is_empty() {
+        let at = bytes.len() - rest.len();
+        let ((name, state), behind) =
+            codec::borrow_first(rest).ok_or(SnapshotError::Unreadable(at))?;
+        let end = bytes.len() - behind.len();
+        machines.insert(name, bytes.slice(end - <[u8]>::len(state)..end));
+        rest = behind;
+    }
+    match state.machines().eq(machines.keys()) {
+        true => Ok(Contents { state, machines }),
+        false => Err(SnapshotError::Impossible(bytes.len())),
+    }
+}
+
+/// Encodes the control state.
 #[must_use]
 pub fn encode(state: &State) -> Vec<u8> {
     let mut bytes = codec::to_vec(&(FORMAT, state.applied()));
@@ -47,7 +108,7 @@ pub fn encode(state: &State) -> Vec<u8> {
     bytes
 }
 
-/// Decodes a state.
+/// Decodes the control state.
 ///
 /// # Errors
 /// [`SnapshotError`]; total for any bytes.
@@ -69,9 +130,10 @@ pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
     Ok(state)
 }
 
-/// The feature level of an encoded state. A version that cannot decode the rest can read this.
-pub(super) fn level(bytes: &[u8]) -> Option<Level> {
-    let (_, items) = codec::borrow_first::<(u32, LogIndex)>(bytes)?;
+/// The feature level that a snapshot names, even if this version cannot read the rest of it.
+pub(crate) fn level(snapshot: &Snapshot) -> Option<Level> {
+    let (control, _) = codec::borrow_first(snapshot.state())?;
+    let (_, items) = codec::borrow_first::<(u32, LogIndex)>(control)?;
     let (SnapshotItem::Level(level), _) = item(items)? else {
         return None;
     };
@@ -86,10 +148,11 @@ fn item(bytes: &[u8]) -> Option<(SnapshotItem, &[u8])> {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec;
+
     use super::*;
-    use crate::control::{Command, Envelope};
+    use crate::control::{Command, Envelope, MachineCommand, MachineOperation};
     use crate::id::{ClientId, Epoch, NodeId, Peer, RequestId, RoleName};
-    use crate::payload::Payload;
     use crate::seed::{Random, Seed, Stream};
 
     fn command(random: &mut Random) -> Command {
@@ -189,5 +252,63 @@ mod tests {
         items.swap(0, 1);
         let mut other = State::empty_at(state.applied());
         assert!(!items.into_iter().all(|item| other.add(item)));
+    }
+
+    fn name(text: &str) -> MachineName {
+        MachineName::new(text).unwrap()
+    }
+
+    /// A state that names two machines.
+    fn state() -> State {
+        let mut state = State::default();
+        for (index, machine) in [(1, "catalog"), (2, "accounts")] {
+            let command = MachineCommand {
+                machine: name(machine),
+                guard: None,
+                operation: MachineOperation::Apply(Payload::default()),
+            };
+            let envelope = Envelope {
+                client: ClientId(index),
+                request: RequestId(1),
+                command: Command::Machine(command),
+            };
+            state.apply(LogIndex(index), &envelope);
+        }
+        state
+    }
+
+    #[test]
+    fn snapshot_holds_the_state_of_each_machine_that_the_log_names() {
+        let (state, both) = (state(), [("accounts", vec![1, 2]), ("catalog", vec![])]);
+        let machines: BTreeMap<_, _> = both.map(|(it, bytes)| (name(it), bytes)).into();
+        let control = encode(&state);
+        let bytes = join(&control, &machines);
+        let contents = split(&bytes).unwrap();
+        assert_eq!(contents.state, state);
+        assert_eq!(*contents.machines[&name("accounts")], [1, 2]);
+        for len in 0..bytes.len() {
+            assert!(split(&bytes.slice(0..len)).is_err(), "cut to {len}");
+        }
+        let mut one = machines;
+        one.remove(&name("catalog"));
+        assert!(split(&join(&control, &one)).is_err(), "one is missing");
+    }
+
+    #[test]
+    fn random_changes_of_a_snapshot_never_panic() {
+        let machines = [(name("accounts"), vec![7; 9]), (name("catalog"), vec![8])];
+        let bytes = join(&encode(&state()), &machines.into());
+        let mut random = Seed::from_number(5).stream(Stream::Disk);
+        let mut accepted = 0;
+        for _ in 0..20_000 {
+            let mut noise = bytes.to_vec();
+            let at = random.index(noise.len());
+            noise[at] = u8::try_from(random.below(256)).unwrap();
+            accepted += usize::from(split(&noise.into()).is_ok());
+        }
+        assert!(
+            accepted > 0,
+            "changes of a machine's own bytes are not noticed here"
+        );
     }
 }

@@ -16,8 +16,8 @@ use super::{Action, Answer, Node, Refusal};
 use crate::control::{
     self, Applied, Command, Envelope, Output, ProposalResult, Refused, TransactionCommand,
 };
-use crate::durable;
-use crate::durable::contents::Contents;
+use crate::durable::Record;
+use crate::durable::snapshot_encoding::{self, Contents};
 use crate::id::{LogIndex, NodeId, Ticket};
 use crate::level::{Incompatible, Level, RaiseRefused};
 use crate::notice::Notice;
@@ -94,12 +94,12 @@ impl Node {
         snapshot: Snapshot,
         next: &mut Vec<Work>,
     ) {
-        let level = durable::level(&snapshot).unwrap_or(Level::FIRST);
+        let level = snapshot_encoding::level(&snapshot).unwrap_or(Level::FIRST);
         if let Some(incompatible) = self.config.levels.incompatibility_with(level) {
             return self.halt(incompatible);
         }
         let index = snapshot.meta().index;
-        let Contents { state, machines } = match durable::read(&snapshot) {
+        let Contents { state, machines } = match snapshot_encoding::read(&snapshot) {
             Ok(contents) => contents,
             Err(error) => {
                 let notice = Notice::UnreadableSnapshot { from, index, error };
@@ -201,7 +201,7 @@ impl Node {
         if self.recorded_bootstrap_id.is_none()
             && let Some(id) = self.control.state().bootstrap_id()
         {
-            self.persist(durable::Record::BootstrapId(id));
+            self.persist(Record::BootstrapId(id));
         }
     }
 

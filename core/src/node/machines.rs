@@ -19,7 +19,7 @@ use serde::Serialize;
 use super::dispatch::Work;
 use super::{Action, Answer, Node, Refusal};
 use crate::control::{MachineCommand, Refused};
-use crate::durable::{contents, snapshot_encoding};
+use crate::durable::snapshot_encoding;
 use crate::id::{ClientId, LogIndex, MachineName};
 use crate::payload::Payload;
 use crate::raft::{self, SNAPSHOT_BYTES_MAX};
@@ -143,7 +143,7 @@ impl Node {
         let saving = self.saving.take_if(is_whole)?;
         let machines = saving.machines.into_iter();
         let machines = machines.map(|(name, (bytes, _))| (name, bytes)).collect();
-        let state = contents::join(&saving.control, &machines);
+        let state = snapshot_encoding::join(&saving.control, &machines);
         let index = saving.index;
         Some(Work::Raft(raft::Input::Compact { index, state }))
     }
