@@ -271,16 +271,10 @@ impl Transactions {
     }
 
     /// Decisions held, over all coordinators.
-    #[must_use]
-    pub fn len(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
         let all = self.coordinators.values();
         all.map(|it| it.decisions.len()).sum()
-    }
-
-    /// Whether no decision is held.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     fn open(&mut self, epoch: Epoch, process: Peer) -> Result<TransactionEffect, Refused> {
