@@ -137,7 +137,7 @@ impl Node {
         }
     }
 
-    /// A member joined: perhaps the one that was to be added.
+    /// A member has joined. Admits it, and answers an `AddNode` that waits for it.
     pub(super) fn on_added(&mut self, member: &Member) {
         self.admit(member.node);
         if let Some((ticket, _)) = self.admission.take(member.node) {
@@ -145,7 +145,7 @@ impl Node {
         }
     }
 
-    /// A node answered at an address: perhaps not the one that was to be added there.
+    /// A node has answered at an address. Refuses each `AddNode` that expects another one there.
     pub(super) fn on_answered_dial(&mut self, address: SocketAddr, found: NodeId) {
         let adding = self.admission.adding.iter();
         let misplaced: Vec<NodeId> = adding

@@ -20,7 +20,7 @@ use crate::payload::Payload;
 use crate::raft;
 use crate::time::{Deadline, Time, Wake};
 
-/// Commands that wait for the end of the moment.
+/// Encoded commands that wait for the next tick.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Batch {
     commands: Vec<Payload>,
@@ -37,7 +37,7 @@ impl Batch {
         is_full.then(|| self.take()).flatten()
     }
 
-    /// All that wait, if any do.
+    /// Takes the batch as an input of Raft, unless it is empty.
     pub(super) fn take(&mut self) -> Option<raft::Input> {
         if self.commands.is_empty() {
             return None;
@@ -58,7 +58,7 @@ impl Batch {
         })
     }
 
-    /// At once while some wait, whatever the clock says.
+    /// A batch that is not empty is due at once, whatever the clock says.
     pub(super) fn deadline(&self) -> Option<Deadline> {
         let (at, why) = (Time::ZERO, Wake::Append);
         (!self.commands.is_empty()).then_some(Deadline { at, why })

@@ -7,7 +7,7 @@ use core::time::Duration;
 use crate::notice::Notice;
 use crate::time::Time;
 
-/// The same is not reported again for this long.
+/// The same fault is not reported again for this long.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Different reports within that time; the oldest is forgotten first.
 const REPORTS_MAX: usize = 64;
@@ -27,7 +27,7 @@ struct Report {
 }
 
 impl Faults {
-    /// All so far, reported or not.
+    /// The faults so far, reported or not.
     pub(super) fn count(&self) -> u64 {
         self.count
     }

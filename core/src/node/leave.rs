@@ -34,7 +34,7 @@ pub(super) struct Leave {
 }
 
 impl Node {
-    /// The host wants to leave.
+    /// Begins a leave, unless the other voters need this node as their bridge (I3).
     pub(super) fn on_leave(&mut self, ticket: Ticket) {
         if self.view().is_only_bridge_after_leave() {
             return self.reply(ticket, Err(Refusal::OnlyBridge));
@@ -48,7 +48,7 @@ impl Node {
         self.set_leaving(true);
     }
 
-    /// The host wants to join, perhaps after a leave.
+    /// The host wants to join: the node stops leaving, unless it is still handing over its vote.
     pub(super) fn cancel_leave(&mut self) {
         if self.leaving.is_none_or(|leave| leave.is_announced) {
             self.set_leaving(false);

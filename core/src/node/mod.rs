@@ -224,11 +224,10 @@ pub struct Node {
     me: Peer,
     /// The latest moment seen: time never runs backwards, whatever the driver passes in.
     now: Time,
-    /// The own boot record is written; durable as well once `started`.
-    recorded: bool,
-    /// What is to be recorded with it: that the log is new.
-    new_log: Option<raft::Record>,
-    started: bool,
+    /// Why the node has halted.
+    halted: Option<Incompatible>,
+
+    // The subsystems.
     membership: Membership,
     gossip: Gossip,
     health: Health,
@@ -236,48 +235,65 @@ pub struct Node {
     control: Control,
     placement: Placer,
     balance: Balance,
-    /// The disk has completed no write since it was reported as stalled.
-    is_disk_stalled: bool,
-    /// When the sync began that Raft waits for.
-    sync_began: Option<Time>,
     links: Links,
-    duplicate_ids: DuplicateIds,
-    admission: Admission,
-    faults: Faults,
-    gate: Gate<Held>,
-    batch: Batch,
-    proposed: Proposed,
-    buffers: Buffers,
-    /// Commands that came before the node had started.
-    early: Vec<(Ticket, Command)>,
+
+    // The start of this boot.
+    /// The record of this boot is written. A node that starts halted sets it once it has said so.
+    recorded: bool,
+    /// The record that the log is new, until it is written with that of the boot.
+    new_log: Option<raft::Record>,
+    /// The boot record is durable, so the node may send.
+    started: bool,
     /// This boot began with a log, so there may be members that it has not met.
     has_restarted: bool,
-    joining: Option<Ticket>,
-    /// The seeds of the latest join. Some of them answer only after it has ended.
-    seeds: Vec<SocketAddr>,
-    leaving: Option<Leave>,
-    transferring: Option<Ticket>,
-    /// Reads that wait to be confirmed, and what they read.
-    reading: BTreeMap<Ticket, Option<String>>,
-    /// Confirmed reads that wait until their read index is applied.
-    early_reads: Vec<(Ticket, LogIndex)>,
-    /// A snapshot that waits for the state machines of the host.
-    saving: Option<Saving>,
-    /// Backups that wait for a snapshot with this entry.
-    backups: Vec<(Ticket, LogIndex)>,
     /// The cluster's generation according to the log at the start. The control state has it only
     /// after the entry that began the generation is applied.
     started_in: Generation,
     /// The id in [`Record::BootstrapId`] at the start, before any entry is applied again.
     recorded_bootstrap_id: Option<BootstrapId>,
+
+    // The log and its disk.
+    batch: Batch,
+    proposed: Proposed,
+    /// A snapshot that waits for the state machines of the host.
+    saving: Option<Saving>,
     /// While this node is rebuilding: when it requests its demotion next; `None` while an answer is
     /// pending.
     next_demotion_request: Option<Time>,
-    /// Why the node has halted.
-    halted: Option<Incompatible>,
+    /// Promises that wait until their records are durable.
+    gate: Gate<Held>,
+    /// When the sync began that Raft waits for.
+    sync_began: Option<Time>,
+    /// The disk has completed no write since it was reported as stalled.
+    is_disk_stalled: bool,
+
+    // Who may talk to this node.
+    admission: Admission,
+    duplicate_ids: DuplicateIds,
+    faults: Faults,
+    /// The seeds of the latest join. Some of them answer only after it has ended.
+    seeds: Vec<SocketAddr>,
+
+    // Commands of the host that wait for their answers.
+    /// Commands that came before the node had started.
+    early: Vec<(Ticket, Command)>,
+    /// The `Join` that is not answered yet.
+    joining: Option<Ticket>,
+    leaving: Option<Leave>,
+    /// The `TransferLeadership` that is not answered yet.
+    transferring: Option<Ticket>,
+    /// Reads that wait to be confirmed, and what they read.
+    reading: BTreeMap<Ticket, Option<String>>,
+    /// Confirmed reads that wait until their read index is applied.
+    early_reads: Vec<(Ticket, LogIndex)>,
+    /// Backups that wait for a snapshot with this entry.
+    backups: Vec<(Ticket, LogIndex)>,
+
+    // Caches and scratch space.
     /// The result of `find_other_deadline`, which most steps do not change. `None` during a step
     /// that may.
     other_deadline: Option<Option<Deadline>>,
+    buffers: Buffers,
     /// The caller's actions during a step; empty between steps.
     out: Vec<Action>,
 }
@@ -371,7 +387,7 @@ impl Node {
         }
     }
 
-    /// Total: never fails, never panics on a peer's input. Appends to `actions`.
+    /// Handles one event. It never fails, never panics on a peer's input, and appends to `actions`.
     pub fn step(&mut self, now: Time, event: Event, actions: &mut Vec<Action>) {
         self.now = self.now.max(now);
         core::mem::swap(&mut self.out, actions);
@@ -629,7 +645,7 @@ impl Node {
             Command::Join { seeds } if self.joining.is_none() => {
                 self.joining = Some(ticket);
                 self.seeds.clone_from(&seeds);
-                // After a leave it sends again.
+                // Gossip has stopped if the node has left before.
                 self.dispatch(Work::Gossip(gossip::Input::Started));
                 self.dispatch(Work::Membership(membership::Input::Join { seeds }));
                 return self.cancel_leave();
@@ -753,7 +769,7 @@ impl Node {
     }
 }
 
-/// With nothing durable, the log is a new one; what is to be recorded of that.
+/// Begins a new log if nothing is durable, and returns the record that says so.
 fn begin_log(config: &Config, past: &mut raft::Recovered, seed: &Seed) -> Option<raft::Record> {
     if config.bootstrap == Bootstrap::Static || !past.is_blank() {
         return None;

@@ -16,7 +16,7 @@ use crate::raft::{Raft, Role};
 use crate::time::Time;
 use crate::transport::LogOrigin;
 
-/// A look at a node between two steps.
+/// A read-only view of a node between two steps.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     pub(super) node: &'a Node,
@@ -168,6 +168,7 @@ impl<'a> View<'a> {
         self.is_only_bridge_among(voters) || self.is_only_bridge_after_leave()
     }
 
+    /// The second half of [`is_only_bridge`](Self::is_only_bridge): all that a leave depends on.
     pub(super) fn is_only_bridge_after_leave(&self) -> bool {
         let node = self.node;
         self.is_only_bridge_among(node.raft.voters().except(node.me.node).count())
