@@ -157,6 +157,17 @@ impl Timer {
         self.at = Some(at);
     }
 
+    /// Arms the timer, unless it is armed already.
+    #[inline]
+    pub(crate) fn set_if_unset(&mut self, at: Time) {
+        self.at.get_or_insert(at);
+    }
+
+    /// Arms the timer, unless it is armed for an earlier moment.
+    pub(crate) fn set_at_latest(&mut self, at: Time) {
+        self.at = Some(self.at.map_or(at, |armed| armed.min(at)));
+    }
+
     /// Moves an armed timer to `at`, if that is sooner.
     pub(crate) fn expedite(&mut self, at: Time) {
         self.at = self.at.map(|armed| armed.min(at));

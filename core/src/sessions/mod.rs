@@ -40,7 +40,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::btree_map::Entry;
+use alloc::collections::btree_map::{self, Entry};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -53,7 +53,7 @@ use serde::{Deserialize, Serialize};
 
 use self::early::{EarlyCopies, ReceivedCopy};
 use self::round_trips::RoundTrips;
-use self::store::Store;
+use self::store::{Store, Stored};
 use crate::control::SessionCommand;
 use crate::control::sessions::{Bucket, PLACED_MAX, Replica};
 use crate::id::{Epoch, NodeId, Peer, Ticket};
@@ -329,6 +329,11 @@ impl Copying {
     fn is_at(&self, replicas: impl IntoIterator<Item = Replica>) -> bool {
         self.confirmed_by(replicas) >= self.stamp
     }
+
+    /// The receivers of a bucket that lack the last change.
+    fn lagging(&self, bucket: &Bucket) -> impl Iterator<Item = Replica> + use<'_> {
+        bucket.receivers().filter(|it| !self.is_at([*it]))
+    }
 }
 
 /// The sessions of one node: those that it answers for, those it keeps copies of, and the requests
@@ -342,11 +347,15 @@ pub struct Sessions {
     held: BTreeMap<u16, Store>,
     /// Copies that wait until this node applies the placement of their epoch.
     early: EarlyCopies,
+
+    // As the client of the owners.
     asks: BTreeMap<Ticket, Asking>,
     ask_again: Timers<Ticket>,
     ask_round_trips: RoundTrips,
     /// The earliest time for the next [`SessionCommand::Start`].
     propose_start_at: Time,
+
+    // As an owner.
     copies: BTreeMap<SessionId, Copying>,
     copy_again: Timers<SessionId>,
     /// Apart from those of requests, which include the wait for a lost copy.
@@ -361,6 +370,7 @@ pub struct Sessions {
     /// When copying to new backups began, and how many copies were confirmed since.
     copying_since: Time,
     copied: u32,
+    /// Counts the changes that this node has made as an owner; see [`Stamp::change`].
     changes: u64,
     /// The buckets that move to a target or to their backup, so that every answer waits for all
     /// replicas. True once those have all earlier changes.
@@ -369,8 +379,32 @@ pub struct Sessions {
     move_timer: Timer,
     idle_scan: Timer,
     migrated: u64,
-    /// Messages of this node to itself.
+}
+
+/// The time of a step, and where its effects go.
+struct Context<'a> {
+    now: Time,
+    me: NodeId,
+    out: &'a mut Vec<Output>,
+    /// Messages of this node to itself. The step handles them before it ends.
     loopback: VecDeque<Message>,
+}
+
+impl Context<'_> {
+    fn send(&mut self, to: NodeId, message: Message) {
+        match to == self.me {
+            true => self.loopback.push_back(message),
+            false => self.out.push(Output::Send { to, message }),
+        }
+    }
+
+    fn send_answer(&mut self, (to, number): Asker, answer: Answer) {
+        self.send(to, Message::Answer { number, answer });
+    }
+
+    fn reply(&mut self, ticket: Ticket, answer: Answer) {
+        self.out.push(Output::Reply { ticket, answer });
+    }
 }
 
 impl Sessions {
@@ -399,17 +433,21 @@ impl Sessions {
             move_timer: Timer::default(),
             idle_scan: Timer::default(),
             migrated: 0,
-            loopback: VecDeque::new(),
         }
     }
 
     /// Handles one input and appends the outputs.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+        let cx = &mut Context {
+            now,
+            me: self.me.node,
+            out,
+            loopback: VecDeque::new(),
+        };
         match input {
-            Input::Tick => self.on_tick(now, out),
+            Input::Tick => self.on_tick(cx),
             Input::Ask { ticket, .. } if self.asks.len() >= ASKS_MAX => {
-                let answer = Answer::Full;
-                out.push(Output::Reply { ticket, answer });
+                cx.reply(ticket, Answer::Full);
             }
             Input::Ask { ticket, ask } => {
                 let asking = Asking {
@@ -418,18 +456,15 @@ impl Sessions {
                     sent_at: None,
                 };
                 self.asks.insert(ticket, asking);
-                self.send_ask(now, ticket, out);
+                self.send_ask(cx, ticket);
             }
-            Input::Abandoned { ticket } => {
-                self.asks.remove(&ticket);
-                self.ask_again.stop(&ticket);
-            }
-            Input::HandOver => self.on_hand_over(now, out),
-            Input::Received { from, message } => self.on_message(now, from, message, out),
-            Input::Placed(buckets) => self.on_placed(now, buckets, out),
+            Input::Abandoned { ticket } => self.forget_ask(ticket),
+            Input::HandOver => self.on_hand_over(cx),
+            Input::Received { from, message } => self.on_message(cx, from, message),
+            Input::Placed(buckets) => self.on_placed(cx, buckets),
         }
-        while let Some(message) = self.loopback.pop_front() {
-            self.on_message(now, self.me.node, message, out);
+        while let Some(message) = cx.loopback.pop_front() {
+            self.on_message(cx, self.me.node, message);
         }
     }
 
@@ -464,7 +499,6 @@ impl Sessions {
     /// A summary of the sessions on this node. It scans all buckets.
     #[must_use]
     pub fn status(&self, now: Time) -> Status {
-        let stores = self.owned().filter_map(|(number, _)| self.held.get(number));
         let backups = self.buckets.values().flat_map(Bucket::receivers);
         let moving =
             (self.owned()).filter(|(n, it)| it.target.is_some() || self.moves.contains_key(n));
@@ -478,14 +512,14 @@ impl Sessions {
         let per_copy = now.since(self.copying_since).checked_div(self.copied);
         let remaining = u32::try_from(uncopied).unwrap_or(u32::MAX);
         let alone = || self.owned().filter(|(_, it)| it.backup.is_none());
-        let only_here = alone().filter_map(|(number, _)| self.held.get(number));
+        let sessions = |(number, _): (&u16, _)| self.stored(*number).len();
         Status {
             is_started: !self.buckets.is_empty(),
             buckets: self.owned().count(),
             without_backup: alone().count(),
             backups: backups.filter(|it| it.peer == self.me).count(),
-            sessions: stores.map(|store| store.records.len()).sum(),
-            uncopied: uncopied + only_here.map(|it| it.records.len()).sum::<usize>(),
+            sessions: self.owned().map(sessions).sum(),
+            uncopied: uncopied + alone().map(sessions).sum::<usize>(),
             copied_in: per_copy
                 .filter(|_| uncopied > 0)
                 .map(|it| it.saturating_mul(remaining)),
@@ -493,44 +527,36 @@ impl Sessions {
         }
     }
 
-    fn on_tick(&mut self, now: Time, out: &mut Vec<Output>) {
-        while let Some(ticket) = self.ask_again.fire(now) {
-            match self.is_ask_delayed(now, ticket) {
-                true => self.ask_again.set(ticket, now + ASK_AGAIN),
-                false => self.send_ask(now, ticket, out),
+    fn on_tick(&mut self, cx: &mut Context) {
+        while let Some(ticket) = self.ask_again.fire(cx.now) {
+            match self.is_ask_delayed(cx.now, ticket) {
+                true => self.ask_again.set(ticket, cx.now + ASK_AGAIN),
+                false => self.send_ask(cx, ticket),
             }
         }
-        while let Some(session) = self.copy_again.fire(now) {
-            match self.is_copy_delayed(now, session) {
-                true => self.copy_again.set(session, now + COPY_AGAIN),
-                false => self.retransmit_copy(now, session, out),
+        while let Some(session) = self.copy_again.fire(cx.now) {
+            match self.is_copy_delayed(cx.now, session) {
+                true => self.copy_again.set(session, cx.now + COPY_AGAIN),
+                false => self.retransmit_copy(cx, session),
             }
         }
-        if self.move_timer.fire(now) {
-            self.propose_switchover(now, out);
+        if self.move_timer.fire(cx.now) {
+            self.propose_switchover(cx);
         }
-        if self.idle_scan.fire(now) {
-            self.end_idle(now, out);
+        if self.idle_scan.fire(cx.now) {
+            self.end_idle(cx);
         }
     }
 
-    fn on_message(&mut self, now: Time, from: NodeId, message: Message, out: &mut Vec<Output>) {
+    fn on_message(&mut self, cx: &mut Context, from: NodeId, message: Message) {
         match message {
             Message::Ask { number, since, ask } => {
                 // A node speaks only for the clients that are connected to it.
                 if ask.holder.peer.node == from {
-                    self.on_ask(now, (from, number), since, ask, out);
+                    self.on_ask(cx, (from, number), since, ask);
                 }
             }
-            Message::Answer { number, answer } => {
-                if self.is_expected(from, number, &answer) {
-                    let asking = self.asks.get_mut(&number);
-                    if let Some(sent_at) = asking.and_then(|it| it.sent_at.take()) {
-                        self.ask_round_trips.on_answer(now, from, sent_at);
-                    }
-                    self.on_answer(now, number, answer, out);
-                }
-            }
+            Message::Answer { number, answer } => self.on_answer(cx, from, number, answer),
             Message::Copy {
                 epoch,
                 session,
@@ -539,13 +565,13 @@ impl Sessions {
             } => {
                 let copy = ReceivedCopy {
                     from,
-                    received_at: now,
+                    received_at: cx.now,
                     epoch,
                     session,
                     stamp,
                     record,
                 };
-                self.on_copy(now, copy, out);
+                self.on_copy(cx, copy);
             }
             Message::Copied {
                 epoch,
@@ -556,9 +582,10 @@ impl Sessions {
                     if let Some(copying) = self.copies.get(&session)
                         && self.copy_again.moment(&session).is_some()
                     {
-                        self.copy_round_trips.on_answer(now, from, copying.sent_at);
+                        let sent_at = copying.sent_at;
+                        self.copy_round_trips.on_answer(cx.now, from, sent_at);
                     }
-                    self.on_copied(now, session, by, stamp, out);
+                    self.on_copied(cx, session, by, stamp);
                 }
             }
         }
@@ -567,47 +594,43 @@ impl Sessions {
     // The backup or the target of a bucket.
 
     /// Stores and confirms a copy of the epoch in force (I2). One of a later epoch waits for it.
-    fn on_copy(&mut self, now: Time, copy: ReceivedCopy, out: &mut Vec<Output>) {
+    fn on_copy(&mut self, cx: &mut Context, copy: ReceivedCopy) {
         let (from, epoch, session, stamp) = (copy.from, copy.epoch, copy.session, copy.stamp);
         let bucket = self.bucket(session.bucket());
         if bucket.is_none_or(|it| it.epoch < epoch) {
             self.early.push(copy);
         } else if self.receiver(session, epoch, from, self.me.node).is_some()
-            && (self.store(session)).accept_copy(now, session, stamp, copy.record)
+            && (self.store(session)).accept_copy(cx.now, session, stamp, copy.record)
         {
             let copied = Message::Copied {
                 epoch,
                 session,
                 stamp,
             };
-            self.send(from, copied, out);
+            cx.send(from, copied);
         }
     }
 
     // The host's requests.
 
     /// Asks the owner, as this node knows it. Without an owner the request waits for the log.
-    fn send_ask(&mut self, now: Time, ticket: Ticket, out: &mut Vec<Output>) {
+    fn send_ask(&mut self, cx: &mut Context, ticket: Ticket) {
         let Some(asking) = self.asks.get_mut(&ticket) else {
             return;
         };
-        let bucket = self.buckets.get(&asking.ask.session.bucket());
-        let again_at = bucket.map_or(now + ASK_AGAIN, |_| backoff(now, asking.since, ASK_AGAIN));
-        self.ask_again.set(ticket, again_at);
-        if let Some(bucket) = bucket {
-            asking.sent_at = Some(now);
-            let message = Message::Ask {
-                number: ticket,
-                since: bucket.owner.since,
-                ask: asking.ask.clone(),
-            };
-            self.send(bucket.owner.peer.node, message, out);
-        } else if self.buckets.is_empty() && now >= self.propose_start_at {
+        let mut again_at = cx.now + ASK_AGAIN;
+        if let Some(bucket) = self.buckets.get(&asking.ask.session.bucket()) {
+            again_at = backoff(cx.now, asking.since, ASK_AGAIN);
+            asking.sent_at = Some(cx.now);
+            let (number, since, ask) = (ticket, bucket.owner.since, asking.ask.clone());
+            cx.send(bucket.owner.peer.node, Message::Ask { number, since, ask });
+        } else if self.buckets.is_empty() && cx.now >= self.propose_start_at {
             // One proposal serves all requests. One for each would overload the log that they
             // wait for.
-            self.propose_start_at = now + ASK_AGAIN;
-            out.push(Output::Propose(SessionCommand::Start));
+            self.propose_start_at = again_at;
+            cx.out.push(Output::Propose(SessionCommand::Start));
         }
+        self.ask_again.set(ticket, again_at);
     }
 
     /// Whether a request or its answer probably waits in a queue.
@@ -622,32 +645,37 @@ impl Sessions {
         false
     }
 
-    /// Only the node that was asked last answers, and it gives a session to the holder that asked.
-    /// Any other answer is forged, or is meant for the previous boot of this node.
-    fn is_expected(&self, from: NodeId, ticket: Ticket, answer: &Answer) -> bool {
-        self.asks.get(&ticket).is_some_and(|Asking { ask, .. }| {
-            let bucket = self.bucket(ask.session.bucket());
-            bucket.is_some_and(|it| it.owner.peer.node == from)
-                && !matches!(answer, Answer::Held(record) if record.holder != ask.holder)
-        })
-    }
-
-    fn on_answer(&mut self, now: Time, ticket: Ticket, answer: Answer, out: &mut Vec<Output>) {
+    fn on_answer(&mut self, cx: &mut Context, from: NodeId, ticket: Ticket, answer: Answer) {
+        let Some(asking) = self.asks.get_mut(&ticket) else {
+            return;
+        };
+        // Only the node that was asked last answers, and it gives a session to the holder that
+        // asked. Any other answer is forged, or is meant for the previous boot of this node.
+        let bucket = self.buckets.get(&asking.ask.session.bucket());
+        let is_for_another = matches!(&answer, Answer::Held(it) if it.holder != asking.ask.holder);
+        if bucket.is_none_or(|it| it.owner.peer.node != from) || is_for_another {
+            return;
+        }
+        if let Some(sent_at) = asking.sent_at.take() {
+            self.ask_round_trips.on_answer(cx.now, from, sent_at);
+        }
         if answer == Answer::NotOwner {
             // One of the two has not applied the placement yet.
-            if let Some(Asking { since, .. }) = self.asks.get(&ticket) {
-                self.ask_again
-                    .set(ticket, backoff(now, *since, NOT_OWNER_AGAIN));
-            }
-        } else if self.asks.remove(&ticket).is_some() {
-            self.ask_again.stop(&ticket);
-            out.push(Output::Reply { ticket, answer });
+            let again_at = backoff(cx.now, asking.since, NOT_OWNER_AGAIN);
+            return self.ask_again.set(ticket, again_at);
         }
+        self.forget_ask(ticket);
+        cx.reply(ticket, answer);
+    }
+
+    fn forget_ask(&mut self, ticket: Ticket) {
+        self.asks.remove(&ticket);
+        self.ask_again.stop(&ticket);
     }
 
     // The owner of a bucket.
 
-    fn on_ask(&mut self, now: Time, asker: Asker, since: Epoch, ask: Ask, out: &mut Vec<Output>) {
+    fn on_ask(&mut self, cx: &mut Context, asker: Asker, since: Epoch, ask: Ask) {
         let (session, number) = (ask.session, ask.session.bucket());
         let copies = self.copies.range(SessionId::all_of(number));
         let unconfirmed = copies.map(|(_, it)| it.changes.len() + it.waiting.len());
@@ -656,13 +684,13 @@ impl Sessions {
         }
         let bucket = self.own_bucket(session);
         let Some(bucket) = bucket.filter(|it| it.owner.since == since) else {
-            return self.send_answer(asker, Answer::NotOwner, out);
+            return cx.send_answer(asker, Answer::NotOwner);
         };
         let may_lag = matches!(ask.request, Request::Save { may_lag: true, .. })
             && self.changes_at_risk(number) < LAG_MAX
             && !self.moves.contains_key(&number);
         let stamp = self.next_stamp(bucket);
-        let (answer, is_changed) = self.store(session).execute(now, stamp, &ask);
+        let (answer, is_changed) = self.store(session).execute(cx.now, stamp, &ask);
         // The backup need not know of a refusal. A repeated request is copied again, because this
         // node may hold an unconfirmed change from when it last owned the bucket.
         let is_refused = matches!(answer, Answer::Moved | Answer::Full);
@@ -674,20 +702,18 @@ impl Sessions {
             let copying = self.copies.entry(session).or_default();
             copying.stamp = stamp;
             copying.changes.push(stamp);
-            self.send_copy(now, session, out);
+            self.send_copy(cx, session);
         }
-        if !self.idle_scan.is_set() {
-            self.idle_scan.set(now + IDLE_SCAN);
-        }
+        self.idle_scan.set_if_unset(cx.now + IDLE_SCAN);
         let lags = may_lag && answer == Answer::Saved;
         let waits = !lags && !is_refused && !mutant!(SavesWithoutBackup);
         if waits && let Some(copying) = self.copies.get_mut(&session) {
             // A repeated request gets one answer, the latest.
             copying.waiting.retain(|(_, other, _)| *other != asker);
             copying.waiting.push((copying.stamp, asker, answer));
-            self.settle_copy(now, session, out);
+            self.settle_copy(cx, session);
         } else {
-            self.send_answer(asker, answer, out);
+            cx.send_answer(asker, answer);
         }
     }
 
@@ -705,21 +731,21 @@ impl Sessions {
     }
 
     /// Sends the last change of a session to the replicas that lack it.
-    fn send_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
+    fn send_copy(&mut self, cx: &mut Context, session: SessionId) {
         if let Some(copying) = self.copies.get_mut(&session) {
-            copying.since = now;
-            self.retransmit_copy(now, session, out);
+            copying.since = cx.now;
+            self.retransmit_copy(cx, session);
         }
     }
 
     /// The same, without starting the backoff anew.
-    fn retransmit_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
+    fn retransmit_copy(&mut self, cx: &mut Context, session: SessionId) {
         let record = self.record(session).cloned();
         if let Some(bucket) = self.own_bucket(session)
             && let Some(copying) = self.copies.get_mut(&session)
         {
-            copying.sent_at = now;
-            for receiver in bucket.receivers().filter(|it| !copying.is_at([*it])) {
+            copying.sent_at = cx.now;
+            for receiver in copying.lagging(&bucket) {
                 let message = Message::Copy {
                     epoch: bucket.epoch,
                     session,
@@ -727,9 +753,9 @@ impl Sessions {
                     record: record.clone(),
                 };
                 let to = receiver.peer.node;
-                out.push(Output::Send { to, message });
+                cx.out.push(Output::Send { to, message });
             }
-            let again_at = backoff(now, copying.since, COPY_AGAIN);
+            let again_at = backoff(cx.now, copying.since, COPY_AGAIN);
             self.copy_again.set(session, again_at);
         }
     }
@@ -739,58 +765,42 @@ impl Sessions {
         let copy = self.own_bucket(session).zip(self.copies.get(&session));
         copy.is_some_and(|(bucket, copying)| {
             let is_overdue = |to| self.copy_round_trips.is_overdue(now, to, copying.sent_at);
-            (bucket.receivers()).all(|it| copying.is_at([it]) || !is_overdue(it.peer.node))
+            !(copying.lagging(&bucket)).any(|it| is_overdue(it.peer.node))
         })
     }
 
     /// Sends queued copies until [`COPIES_MAX`] of them are in flight.
-    fn send_queued(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn send_queued(&mut self, cx: &mut Context) {
         while self.dequeued.len() < COPIES_MAX
             && let Some(session) = self.queue.pop_first()
         {
             if self.copies.contains_key(&session) && self.copy_again.moment(&session).is_none() {
                 self.dequeued.insert(session);
-                self.send_copy(now, session, out);
+                self.send_copy(cx, session);
             }
         }
     }
 
     /// The backup or the target has confirmed the changes of a session up to `stamp`. A node that
     /// confirms a marker is alive and has applied its epoch, so it confirms earlier markers, too.
-    fn on_copied(
-        &mut self,
-        now: Time,
-        session: SessionId,
-        by: Replica,
-        stamp: Stamp,
-        out: &mut Vec<Output>,
-    ) {
+    fn on_copied(&mut self, cx: &mut Context, session: SessionId, by: Replica, stamp: Stamp) {
         if self.markers.get(&session).is_none_or(|it| *it > stamp) {
-            return self.confirm(now, session, by, stamp, out);
+            return self.confirm(cx, session, by, stamp);
         }
-        let earlier = self
-            .markers
-            .iter()
-            .filter(|(id, it)| **it <= stamp && **id != session);
+        let markers = self.markers.iter();
+        let earlier = markers.filter(|(id, it)| **it <= stamp && **id != session);
         let earlier = earlier.filter_map(|(&id, &stamp)| {
             let replica = self.own_bucket(id)?.replica(by.peer)?;
             Some((id, replica, stamp))
         });
         for (id, by, stamp) in earlier.chain([(session, by, stamp)]).collect::<Vec<_>>() {
-            self.confirm(now, id, by, stamp, out);
+            self.confirm(cx, id, by, stamp);
         }
-        self.send_markers(now, out);
+        self.send_markers(cx);
     }
 
     /// Records that a replica has one copy, and sends the answers and copies that waited for that.
-    fn confirm(
-        &mut self,
-        now: Time,
-        session: SessionId,
-        by: Replica,
-        stamp: Stamp,
-        out: &mut Vec<Output>,
-    ) {
+    fn confirm(&mut self, cx: &mut Context, session: SessionId, by: Replica, stamp: Stamp) {
         let Some(copying) = self.copies.get_mut(&session) else {
             return;
         };
@@ -801,12 +811,12 @@ impl Sessions {
         if self.own_bucket(session).and_then(|it| it.target) == Some(by) {
             self.begin_move(session.bucket());
         }
-        self.settle_copy(now, session, out);
-        self.send_queued(now, out);
+        self.settle_copy(cx, session);
+        self.send_queued(cx);
     }
 
     /// Sends the answers whose changes are confirmed, and forgets a copy that all replicas have.
-    fn settle_copy(&mut self, now: Time, session: SessionId, out: &mut Vec<Output>) {
+    fn settle_copy(&mut self, cx: &mut Context, session: SessionId) {
         let (number, bucket) = (session.bucket(), self.own_bucket(session));
         let is_stored = self.record(session).is_some();
         let Some((bucket, copying)) = bucket.zip(self.copies.get_mut(&session)) else {
@@ -830,9 +840,9 @@ impl Sessions {
             self.copied = self.copied.saturating_add(1);
         }
         for (_, asker, answer) in ready {
-            self.send_answer(asker, answer, out);
+            cx.send_answer(asker, answer);
         }
-        self.advance_move(now, number);
+        self.advance_move(cx.now, number);
     }
 
     fn forget_copy(&mut self, session: SessionId) -> Option<Copying> {
@@ -843,11 +853,11 @@ impl Sessions {
     }
 
     /// Ends the own sessions that were unused for [`IDLE`].
-    fn end_idle(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn end_idle(&mut self, cx: &mut Context) {
         let mut idle = Vec::new();
         for (number, bucket) in self.owned() {
-            let all = self.held.get(number).into_iter().flat_map(|it| &it.records);
-            let expired = all.filter(|(_, stored)| now >= stored.changed_at + IDLE);
+            let all = self.stored(*number);
+            let expired = all.filter(|(_, stored)| cx.now >= stored.changed_at + IDLE);
             idle.extend(expired.map(|(session, _)| (*session, *bucket)));
         }
         for (session, bucket) in idle {
@@ -855,18 +865,18 @@ impl Sessions {
             if bucket.backup.is_some() {
                 self.copies.entry(session).or_default().stamp = self.next_stamp(bucket);
                 self.changes += 1;
-                self.send_copy(now, session, out);
+                self.send_copy(cx, session);
             }
         }
         if self.held.values().any(|store| !store.records.is_empty()) {
-            self.idle_scan.set(now + IDLE_SCAN);
+            self.idle_scan.set(cx.now + IDLE_SCAN);
         }
     }
 
     // Moves.
 
     /// A bucket that has a target finishes that move first.
-    fn on_hand_over(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn on_hand_over(&mut self, cx: &mut Context) {
         let movable = self.owned().filter(|(number, it)| {
             it.backup.is_some() && it.target.is_none() && !self.moves.contains_key(number)
         });
@@ -874,8 +884,8 @@ impl Sessions {
             self.queue_marker(number, bucket);
             self.begin_move(number);
         }
-        self.send_markers(now, out);
-        self.send_queued(now, out);
+        self.send_markers(cx);
+        self.send_queued(cx);
     }
 
     /// Even an empty bucket moves only to a node that has just confirmed a copy, because that node
@@ -895,21 +905,20 @@ impl Sessions {
     }
 
     /// Sends each node its latest marker. Its confirmation also counts for the earlier ones.
-    fn send_markers(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn send_markers(&mut self, cx: &mut Context) {
         let mut latest = BTreeMap::new();
         for (&id, &stamp) in &self.markers {
-            let receivers = self
-                .own_bucket(id)
-                .into_iter()
-                .flat_map(|it| it.receivers());
-            for to in receivers.filter(|it| self.copies.get(&id).is_some_and(|c| !c.is_at([*it]))) {
+            let Some((bucket, copying)) = self.own_bucket(id).zip(self.copies.get(&id)) else {
+                continue;
+            };
+            for to in copying.lagging(&bucket) {
                 let known = latest.entry(to.peer).or_insert((stamp, id));
                 *known = (stamp, id).max(*known);
             }
         }
         for (_, id) in latest.into_values() {
             if self.copy_again.moment(&id).is_none() {
-                self.send_copy(now, id, out);
+                self.send_copy(cx, id);
             }
         }
     }
@@ -932,28 +941,26 @@ impl Sessions {
             let mut copies = self.copies.range(SessionId::all_of(number));
             *is_ready = copies.all(|(_, it)| it.confirmed_by(bucket.receivers()) >= it.before_move)
                 || mutant!(SwitchoverBeforeCopies);
-            if *is_ready && self.move_timer.is_set() {
-                self.move_timer.expedite(now + MOVE_BATCH);
-            } else if *is_ready {
-                self.move_timer.set(now + MOVE_BATCH);
+            if *is_ready {
+                self.move_timer.set_at_latest(now + MOVE_BATCH);
             }
         }
     }
 
-    fn propose_switchover(&mut self, now: Time, out: &mut Vec<Output>) {
+    fn propose_switchover(&mut self, cx: &mut Context) {
         let ready = self.moves.iter().filter(|(_, is_ready)| **is_ready);
         let ready = ready.filter_map(|(&number, _)| Some((number, self.bucket(number)?.epoch)));
         for chunk in ready.collect::<Vec<_>>().chunks(PLACED_MAX) {
             let (from, buckets) = (self.me, chunk.to_vec());
             let command = SessionCommand::Switchover { from, buckets };
-            out.push(Output::Propose(command));
-            self.move_timer.set(now + SWITCHOVER_AGAIN);
+            cx.out.push(Output::Propose(command));
+            self.move_timer.set(cx.now + SWITCHOVER_AGAIN);
         }
     }
 
     // The control log.
 
-    fn on_placed(&mut self, now: Time, buckets: Vec<(u16, Bucket)>, out: &mut Vec<Output>) {
+    fn on_placed(&mut self, cx: &mut Context, buckets: Vec<(u16, Bucket)>) {
         let (mut changed, mut moved) = (BTreeSet::new(), BTreeSet::new());
         for (number, bucket) in buckets {
             let before = self.buckets.insert(number, bucket);
@@ -962,23 +969,23 @@ impl Sessions {
             }
             if before != Some(bucket) {
                 changed.insert(number);
-                self.on_bucket_changed(now, number, before, bucket, out);
+                self.on_bucket_changed(cx, number, before, bucket);
             }
         }
         // This must happen in the same step, so that no later copy overtakes an early one.
         for copy in core::mem::take(&mut self.early).copies {
             // The owner has retransmitted an older copy. A forged one must not stay valid.
-            if now.since(copy.received_at) <= AGAIN_MAX {
-                self.on_copy(now, copy, out);
+            if cx.now.since(copy.received_at) <= AGAIN_MAX {
+                self.on_copy(cx, copy);
             }
         }
-        self.send_markers(now, out);
-        self.send_queued(now, out);
+        self.send_markers(cx);
+        self.send_queued(cx);
         let mut affected = Vec::new();
         for (ticket, Asking { ask, since, .. }) in &mut self.asks {
             let number = ask.session.bucket();
             if changed.contains(&number) {
-                *since = now;
+                *since = cx.now;
                 // The former owner may have opened it, and all that held it may be gone. To open it
                 // again would give an empty session to a client that knows a fuller one.
                 let may_be_lost = ask.request == Request::Open && moved.contains(&number);
@@ -986,9 +993,11 @@ impl Sessions {
             }
         }
         for (ticket, may_be_lost) in affected {
-            match may_be_lost {
-                true => self.on_answer(now, ticket, Answer::Lost, out),
-                false => self.send_ask(now, ticket, out),
+            if may_be_lost {
+                self.forget_ask(ticket);
+                cx.reply(ticket, Answer::Lost);
+            } else {
+                self.send_ask(cx, ticket);
             }
         }
     }
@@ -996,11 +1005,10 @@ impl Sessions {
     /// A bucket has another owner, backup or target.
     fn on_bucket_changed(
         &mut self,
-        now: Time,
+        cx: &mut Context,
         number: u16,
         before: Option<Bucket>,
         bucket: Bucket,
-        out: &mut Vec<Output>,
     ) {
         // The stored sessions are complete only while this node stays a replica without a gap.
         let replica = bucket.replica(self.me);
@@ -1009,11 +1017,11 @@ impl Sessions {
         }
         let is_owner = bucket.owner.peer == self.me;
         if is_owner && before.is_some_and(|it| it.owner.peer != self.me) {
-            let sessions = self.held.get(&number).map_or(0, |it| it.records.len());
+            let sessions = self.stored(number).len();
             self.migrated += sessions as u64;
             // These sessions may never get a request that starts the scan.
-            if sessions > 0 && !self.idle_scan.is_set() {
-                self.idle_scan.set(now + IDLE_SCAN);
+            if sessions > 0 {
+                self.idle_scan.set_if_unset(cx.now + IDLE_SCAN);
             }
         }
         self.moves.remove(&number);
@@ -1022,20 +1030,20 @@ impl Sessions {
         if before.is_some_and(|it| it.owner != bucket.owner) {
             for session in uncopied.drain(..) {
                 for (_, asker, _) in self.forget_copy(session).unwrap_or_default().waiting {
-                    self.send_answer(asker, Answer::NotOwner, out);
+                    cx.send_answer(asker, Answer::NotOwner);
                 }
             }
         }
         if is_owner {
-            self.queue_copies(now, number, before, bucket);
+            self.queue_copies(cx.now, number, before, bucket);
         }
         for session in uncopied {
-            self.settle_copy(now, session, out);
+            self.settle_copy(cx, session);
             // Answers may wait for copies that were under way, so they skip the queue.
             let copying = self.copies.get(&session);
             let is_awaited = copying.is_some_and(|it| !it.waiting.is_empty());
             if is_awaited || self.copy_again.moment(&session).is_some() {
-                self.send_copy(now, session, out);
+                self.send_copy(cx, session);
             }
         }
     }
@@ -1045,11 +1053,7 @@ impl Sessions {
         let is_known = |it: &Replica| before.and_then(|old| old.replica(it.peer)) == Some(*it);
         let mut stamps = Vec::new();
         if !bucket.receivers().all(|it| is_known(&it)) {
-            let all = self
-                .held
-                .get(&number)
-                .into_iter()
-                .flat_map(|it| &it.records);
+            let all = self.stored(number);
             stamps.extend(all.map(|(session, stored)| (*session, stored.stamp)));
         }
         if self.copies.is_empty() {
@@ -1104,15 +1108,10 @@ impl Sessions {
         self.held.entry(session.bucket()).or_default()
     }
 
-    fn send_answer(&mut self, (to, number): Asker, answer: Answer, out: &mut Vec<Output>) {
-        self.send(to, Message::Answer { number, answer }, out);
-    }
-
-    fn send(&mut self, to: NodeId, message: Message, out: &mut Vec<Output>) {
-        match to == self.me.node {
-            true => self.loopback.push_back(message),
-            false => out.push(Output::Send { to, message }),
-        }
+    /// The stored sessions of a bucket.
+    fn stored(&self, number: u16) -> btree_map::Iter<'_, SessionId, Stored> {
+        let store = self.held.get(&number);
+        store.map(|it| it.records.iter()).unwrap_or_default()
     }
 }
 
