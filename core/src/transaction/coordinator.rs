@@ -53,7 +53,7 @@ impl Running {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct ParticipantState {
     boot: u64,
     /// `None` once it has voted yes, or the transaction has ended.
@@ -77,9 +77,8 @@ enum Phase {
     Finishing { commits: bool },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Coordinator {
-    me: Peer,
     /// The epoch under which this node may commit, as far as it knows.
     epoch: Option<Epoch>,
     /// This node knows every unfinished transaction of this epoch and later ones.
@@ -92,29 +91,16 @@ pub(super) struct Coordinator {
     opening: Timer,
     /// Transactions that wait for an epoch.
     waiting: Vec<(Ticket, Operations)>,
+    /// The number of the next transaction of this epoch.
     next: u64,
+    /// The log was asked to forget the decisions of this epoch below this number.
     settled: u64,
     running: BTreeMap<TransactionId, Running>,
+    /// When each running transaction retransmits.
     again: Timers<TransactionId>,
 }
 
 impl Coordinator {
-    pub(super) fn new(me: Peer) -> Coordinator {
-        Coordinator {
-            me,
-            epoch: None,
-            known_since: None,
-            least_epoch: Epoch(0),
-            is_opening: false,
-            opening: Timer::default(),
-            waiting: Vec::new(),
-            next: 0,
-            settled: 0,
-            running: BTreeMap::new(),
-            again: Timers::default(),
-        }
-    }
-
     pub(super) fn deadline(&self) -> Option<Deadline> {
         let why = Wake::Transaction;
         Deadline::earliest(self.again.deadline(why), self.opening.deadline(why))
@@ -219,8 +205,7 @@ impl Coordinator {
 
     fn open(&mut self, cx: &mut Context) {
         if !core::mem::replace(&mut self.is_opening, true) {
-            let coordinator = self.me;
-            cx.propose(TransactionCommand::Open { coordinator });
+            cx.propose(TransactionCommand::Open { coordinator: cx.me });
         }
     }
 
@@ -245,8 +230,8 @@ impl Coordinator {
     }
 
     /// The log has given this node a later epoch, or ended the one it has.
-    pub(super) fn on_coordinators(&mut self, epochs: &[(Peer, Epoch)]) {
-        let own = epochs.iter().filter(|(it, _)| it.node == self.me.node);
+    pub(super) fn on_coordinators(&mut self, cx: &Context, epochs: &[(Peer, Epoch)]) {
+        let own = epochs.iter().filter(|(it, _)| it.node == cx.me.node);
         self.least_epoch = own.fold(self.least_epoch, |least, (_, epoch)| least.max(*epoch));
         self.epoch.take_if(|epoch| *epoch < self.least_epoch);
     }
@@ -256,17 +241,12 @@ impl Coordinator {
         self.next += 1;
         let mut participants = BTreeMap::new();
         for (Peer { node, boot }, operations) in operations {
-            let operations = Some(operations);
-            participants.insert(
-                node,
-                ParticipantState {
-                    boot,
-                    operations,
-                    is_preparing: false,
-                    copies: 0,
-                    is_dismissed: false,
-                },
-            );
+            let part = ParticipantState {
+                boot,
+                operations: Some(operations),
+                ..ParticipantState::default()
+            };
+            participants.insert(node, part);
         }
         let is_alone = participants.len() == 1;
         let id = TransactionId { epoch, number };
@@ -289,10 +269,9 @@ impl Coordinator {
         let backoff = (cx.now.since(running.since) / 8).clamp(RETRANSMIT_INTERVAL, BACKOFF_MAX);
         match running.phase {
             Phase::Preparing { is_alone } => {
-                let pause = if is_alone {
-                    backoff
-                } else {
-                    RETRANSMIT_INTERVAL
+                let pause = match is_alone {
+                    true => backoff,
+                    false => RETRANSMIT_INTERVAL,
                 };
                 self.again.set(transaction, cx.now + pause);
                 for (to, part) in &mut running.participants {
@@ -306,7 +285,7 @@ impl Coordinator {
                     part.copies = part.copies.saturating_add(operations.is_some().into());
                     let prepare = Message::Prepare {
                         transaction,
-                        coordinator: self.me,
+                        coordinator: cx.me,
                         boot: part.boot,
                         operations: operations.cloned().unwrap_or_default(),
                         is_alone,
@@ -501,9 +480,8 @@ impl Coordinator {
         let Some(epoch) = self.epoch else {
             return;
         };
-        let undecided = self
-            .running_in(epoch)
-            .find(|(_, it)| it.may_need_decision());
+        let mut own = self.running_in(epoch);
+        let undecided = own.find(|(_, it)| it.may_need_decision());
         let before = undecided.map_or(self.next, |(id, _)| id.number);
         let least = self.settled + SETTLE_AFTER;
         if before >= least {
@@ -569,11 +547,9 @@ impl Coordinator {
 }
 
 fn send_finish(cx: &mut Context, to: NodeId, transaction: TransactionId, commits: bool) {
-    cx.send(
-        to,
-        Message::Finish {
-            transaction,
-            commits,
-        },
-    );
+    let finish = Message::Finish {
+        transaction,
+        commits,
+    };
+    cx.send(to, finish);
 }

@@ -277,7 +277,7 @@ pub enum Output {
     },
 }
 
-/// Counters; plain numbers.
+/// Counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Stats {
@@ -304,7 +304,7 @@ impl Transactions {
     pub fn new(me: Peer) -> Transactions {
         Transactions {
             me,
-            coordinator: Coordinator::new(me),
+            coordinator: Coordinator::default(),
             participant: Participant::default(),
             stats: Stats::default(),
         }
@@ -357,8 +357,12 @@ impl Transactions {
 
     fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         let (coordinator, participant) = (&mut self.coordinator, &mut self.participant);
-        let stats = &mut self.stats;
-        let cx = &mut Context { now, out, stats };
+        let cx = &mut Context {
+            now,
+            me: self.me,
+            out,
+            stats: &mut self.stats,
+        };
         match input {
             Input::Tick => {
                 coordinator.on_tick(cx);
@@ -409,7 +413,7 @@ impl Transactions {
             Input::Undoing { transaction, why } => participant.on_undoing(cx, transaction, why),
             Input::Finished { transaction } => participant.on_host_finished(cx, transaction),
             Input::Coordinators(opened) => {
-                coordinator.on_coordinators(&opened);
+                coordinator.on_coordinators(cx, &opened);
                 participant.on_coordinators(cx, &opened);
             }
             Input::Recovered(transactions) => participant.on_recovered(cx, transactions),
@@ -420,6 +424,7 @@ impl Transactions {
 /// The time of a step, and where its effects go.
 struct Context<'a> {
     now: Time,
+    me: Peer,
     out: &'a mut Vec<Output>,
     stats: &'a mut Stats,
 }
@@ -427,6 +432,10 @@ struct Context<'a> {
 impl Context<'_> {
     fn send(&mut self, to: NodeId, message: Message) {
         self.out.push(Output::Send { to, message });
+    }
+
+    fn send_vote(&mut self, to: Peer, transaction: TransactionId, vote: Vote) {
+        self.send(to.node, Message::Vote { transaction, vote });
     }
 
     fn propose(&mut self, command: TransactionCommand) {

@@ -131,21 +131,21 @@ impl Participant {
     }
 
     pub(super) fn unfinished_since(&self) -> Option<Time> {
+        self.oldest(|phase| !matches!(phase, Phase::Ended { .. }))
+    }
+
+    pub(super) fn preparing_since(&self) -> Option<Time> {
+        self.oldest(|phase| matches!(phase, Phase::Preparing { .. }))
+    }
+
+    /// When the oldest transaction began whose phase `counts`.
+    fn oldest(&self, counts: impl Fn(Phase) -> bool) -> Option<Time> {
         if !self.is_recovered {
             // The host may still report what an earlier boot has prepared.
             return Some(Time::ZERO);
         }
-        let is_open = |it: &&Known| !matches!(it.phase, Phase::Ended { .. });
-        self.known.values().filter(is_open).map(|it| it.began).min()
-    }
-
-    pub(super) fn preparing_since(&self) -> Option<Time> {
-        if !self.is_recovered {
-            return Some(Time::ZERO);
-        }
-        let is_preparing = |it: &&Known| matches!(it.phase, Phase::Preparing { .. });
-        let preparing = self.known.values().filter(is_preparing);
-        preparing.map(|it| it.began).min()
+        let known = self.known.values().filter(|it| counts(it.phase));
+        known.map(|it| it.began).min()
     }
 
     /// What was prepared before the start is in doubt: its coordinator may have told the last boot
@@ -185,17 +185,15 @@ impl Participant {
                         ask_at.map(|_| (*since + VOTE_TIMEOUT).min(cx.now + IN_DOUBT_TIMEOUT));
                     Vote::Yes
                 }
-                Phase::Finishing { .. } if is_alone && known.refused.is_some() => Vote::No {
-                    why: known.refused.clone().unwrap_or_default(),
-                },
-                Phase::Ended { .. } if is_alone => {
-                    let refused = known.refused.clone();
-                    refused.map_or(Vote::Yes, |why| Vote::No { why })
-                }
                 Phase::Preparing { .. } => {
                     return cx.send(coordinator.node, Message::Preparing { transaction });
                 }
-                Phase::Finishing { .. } | Phase::Ended { .. } => return,
+                // Only a lone participant repeats its vote, and a yes only after its commit.
+                Phase::Finishing { .. } | Phase::Ended { .. } if !is_alone => return,
+                Phase::Finishing { .. } if known.refused.is_none() => return,
+                Phase::Finishing { .. } | Phase::Ended { .. } => {
+                    (known.refused.clone()).map_or(Vote::Yes, |why| Vote::No { why })
+                }
             },
             None if operations.is_empty() => return,
             None if !self.epochs.can_commit(coordinator.node, transaction.epoch) => {
@@ -219,7 +217,7 @@ impl Participant {
                 });
             }
         };
-        cx.send(coordinator.node, Message::Vote { transaction, vote });
+        cx.send_vote(coordinator, transaction, vote);
     }
 
     /// A coordinator may use as many slots of this participant as it leaves free. One that never
@@ -256,15 +254,13 @@ impl Participant {
                 return known.finish(cx, transaction, since, !is_aborted);
             }
             Vote::Yes => {
-                let is_gone = self.gone.get(&coordinator.node) == Some(&coordinator);
-                let at = if is_gone {
-                    since
-                } else {
-                    since + IN_DOUBT_TIMEOUT
+                let at = match self.gone.get(&coordinator.node) == Some(&coordinator) {
+                    true => since,
+                    false => since + IN_DOUBT_TIMEOUT,
                 };
                 let ask_at = Some(at);
                 known.phase = Phase::InDoubt { since, ask_at };
-                self.wake_by(at);
+                self.asking.set_at_latest(at);
             }
             Vote::No { .. } | Vote::ReadOnly if is_aborted => {
                 self.known.remove(&transaction);
@@ -273,16 +269,16 @@ impl Participant {
             Vote::No { why } if known.is_alone => {
                 known.refused = Some(why.clone());
                 known.phase = Phase::Ended { since };
-                self.wake_by(since + ENDED_RETENTION);
+                self.asking.set_at_latest(since + ENDED_RETENTION);
             }
             // Asked again, the host might say yes, and commit after the caller has its answer.
             Vote::ReadOnly if known.is_alone => {
                 known.phase = Phase::Ended { since };
-                self.wake_by(since + ENDED_RETENTION);
+                self.asking.set_at_latest(since + ENDED_RETENTION);
             }
             Vote::No { .. } | Vote::ReadOnly => _ = self.known.remove(&transaction),
         }
-        cx.send(coordinator.node, Message::Vote { transaction, vote });
+        cx.send_vote(coordinator, transaction, vote);
     }
 
     /// The host has panicked in `prepare` and is rolling back. A sole participant votes no at once,
@@ -296,8 +292,7 @@ impl Participant {
             known.phase = Phase::Finishing { since, commits };
             known.refused = Some(why.clone());
             if known.is_alone {
-                let vote = Vote::No { why };
-                cx.send(coordinator.node, Message::Vote { transaction, vote });
+                cx.send_vote(coordinator, transaction, Vote::No { why });
             }
         }
     }
@@ -344,18 +339,16 @@ impl Participant {
         known.phase = Phase::Ended { since: cx.now };
         match known.coordinator {
             Some(coordinator) if known.is_alone && commits => {
-                let vote = Vote::Yes;
-                cx.send(coordinator.node, Message::Vote { transaction, vote });
-                self.wake_by(cx.now + ENDED_RETENTION);
+                cx.send_vote(coordinator, transaction, Vote::Yes);
+                self.asking.set_at_latest(cx.now + ENDED_RETENTION);
             }
             // Its coordinator, if it lives, retransmits `Finish` until that is confirmed.
             Some(_) if known.is_resolved || known.is_alone && known.refused.is_some() => {
-                self.wake_by(cx.now + ENDED_RETENTION);
+                self.asking.set_at_latest(cx.now + ENDED_RETENTION);
             }
             Some(coordinator) => {
                 if let Some(why) = self.known.remove(&transaction).and_then(|it| it.refused) {
-                    let vote = Vote::No { why };
-                    cx.send(coordinator.node, Message::Vote { transaction, vote });
+                    cx.send_vote(coordinator, transaction, Vote::No { why });
                 }
                 cx.send(coordinator.node, Message::Finished { transaction });
             }
@@ -417,9 +410,8 @@ impl Participant {
                 && !self.asked.contains(&id.epoch)
             {
                 let (numbers, closes) = due.entry(id.epoch).or_default();
-                *closes |= known
-                    .coordinator
-                    .is_some_and(|it| self.gone.get(&it.node) == Some(&it));
+                let is_gone = |it: Peer| self.gone.get(&it.node) == Some(&it);
+                *closes |= known.coordinator.is_some_and(is_gone);
                 if numbers.len() < NUMBERS_MAX {
                     *ask_at = None;
                     numbers.push(id.number);
@@ -437,23 +429,15 @@ impl Participant {
         self.arm();
     }
 
-    /// Like `arm` after one new deadline, but without a scan of all transactions.
-    fn wake_by(&mut self, at: Time) {
-        if self.deadline().is_none_or(|next| at < next.at) {
-            self.asking.set(at);
-        }
-    }
-
+    /// Sets the timer to the next question or expiry. This scans all transactions, so a handler
+    /// that adds one deadline only moves the timer up.
     fn arm(&mut self) {
-        let next = self
-            .known
-            .iter()
-            .filter_map(|(id, known)| match known.phase {
-                Phase::InDoubt { ask_at, .. } => ask_at.filter(|_| !self.asked.contains(&id.epoch)),
-                Phase::Ended { since } => Some(since + ENDED_RETENTION),
-                Phase::Preparing { .. } | Phase::Finishing { .. } => None,
-            });
-        match next.min() {
+        let next = |(id, known): (&TransactionId, &Known)| match known.phase {
+            Phase::InDoubt { ask_at, .. } => ask_at.filter(|_| !self.asked.contains(&id.epoch)),
+            Phase::Ended { since } => Some(since + ENDED_RETENTION),
+            Phase::Preparing { .. } | Phase::Finishing { .. } => None,
+        };
+        match self.known.iter().filter_map(next).min() {
             Some(at) => self.asking.set(at),
             None => self.asking.stop(),
         }
@@ -477,11 +461,7 @@ impl Participant {
             let Some(known) = self.known.get_mut(&id) else {
                 continue;
             };
-            let Phase::InDoubt {
-                since,
-                ref mut ask_at,
-            } = known.phase
-            else {
+            let Phase::InDoubt { since, ask_at } = &mut known.phase else {
                 continue;
             };
             let commits = match decisions.get(index) {
@@ -500,6 +480,7 @@ impl Participant {
                     continue;
                 }
             };
+            let since = *since;
             known.is_resolved = true;
             cx.stats.recovered += 1;
             known.finish(cx, id, since, commits);
