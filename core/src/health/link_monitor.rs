@@ -191,7 +191,8 @@ struct Link {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LinkMonitor {
     links: IdMap<NodeId, Link>,
-    looked_at: Time,
+    checked_at: Time,
+    /// When the present [`BEST_SPAN`] ends.
     span_ends: Time,
     /// Grows whenever something may read differently.
     changes: u64,
@@ -211,6 +212,7 @@ pub(super) struct Findings {
 }
 
 impl LinkMonitor {
+    /// There is a direct connection, so the link is measured from now on.
     pub(super) fn on_up(&mut self, now: Time, node: NodeId) {
         let link = self.links.get_or_insert_with(node, Link::default);
         if !link.is_connected && !link.window.is_empty() {
@@ -346,8 +348,8 @@ impl LinkMonitor {
 
     /// Checks all links, and probes up to `probes` silent ones. This is due every `interval`.
     pub(super) fn check(&mut self, now: Time, interval: Duration, probes: usize) -> Findings {
-        let was_late = now.since(self.looked_at) > interval * 2;
-        self.looked_at = now;
+        let was_late = now.since(self.checked_at) > interval * 2;
+        self.checked_at = now;
         self.changes += 1;
         if now >= self.span_ends {
             self.span_ends = now + BEST_SPAN;

@@ -264,6 +264,7 @@ pub struct Health {
     /// When members that died count as removed.
     lost: Timers<NodeId>,
     monitor: LinkMonitor,
+    /// When the links are checked next.
     monitor_timer: Timer,
     /// The links as published last, and when.
     published_links: (Vec<PublishedLink>, Time),
@@ -279,9 +280,10 @@ pub struct Health {
     /// When routes are compared next.
     routes_due: Time,
     /// The graph has changed since it was last judged.
-    is_changed: bool,
+    is_graph_changed: bool,
     /// When the graph is judged next.
     graph_timer: Timer,
+    /// What was reported last.
     announced: PartitionStatus,
     /// What was found last, and since when.
     found: (PartitionStatus, Time),
@@ -325,7 +327,7 @@ impl Health {
             monitor_timer: Timer::default(),
             published_links: (Vec::new(), Time::ZERO),
             links,
-            is_changed: false,
+            is_graph_changed: false,
             graph_timer: Timer::default(),
             announced: PartitionStatus::Whole,
             found: (PartitionStatus::Whole, Time::ZERO),
@@ -417,11 +419,8 @@ impl Health {
             let relays = || members.live_addresses().map(|(node, _)| node).chain(bridge);
             // A route has at most one relay. Each node is its own, which is the direct route.
             let reaches = |a, b| relays().any(|relay| is_direct(a, relay) && is_direct(relay, b));
-            let live = || {
-                nodes
-                    .iter()
-                    .filter(|it| members.live_address(**it).is_some())
-            };
+            let is_live = |node: &&NodeId| members.live_address(**node).is_some();
+            let live = || nodes.iter().filter(is_live);
             live().any(|a| live().filter(|b| reaches(*a, **b)).count() >= needed)
         };
         (is_settled || self.former_cuts.values().any(|end| now < *end))
@@ -463,7 +462,7 @@ impl Health {
         if node == self.me {
             return;
         }
-        self.is_changed = true;
+        self.is_graph_changed = true;
         self.links.add(node);
         self.keep_cuts_of(cx, node);
         // A boot that was wrongly declared dead does not publish its list again, so that is kept.
@@ -499,30 +498,26 @@ impl Health {
 
     /// A member died, or it `left`: by itself, or because a new boot replaces it.
     fn on_gone(&mut self, cx: &mut Context, node: NodeId, left: bool) {
-        self.is_changed = true;
+        self.is_graph_changed = true;
         self.keep_cuts_of(cx, node);
         self.stop_missing(node);
         self.close_relayed(cx, node, false);
         let asked = &mut self.relays_asked;
         asked.retain(|(to, relay)| *to != node && *relay != node);
-        if left {
-            // A new boot may be connected through a relay already.
-            let relay = cx
-                .cluster
-                .membership
-                .live_address(node)
-                .and(self.monitor.relay(node));
+        let is_live = cx.cluster.membership.live_address(node).is_some();
+        if left && is_live {
+            // The new boot may be connected through a relay already.
+            let relay = self.monitor.relay(node);
+            self.forget_boot(node);
+            self.monitor.set_relay(node, relay);
+        } else if left {
             // The same process may join again, and would still be behind its detour.
-            if relay.is_none() && cx.cluster.is_direct(node) && self.monitor.relay(node).is_some() {
+            if cx.cluster.is_direct(node) && self.monitor.relay(node).is_some() {
                 cx.out.push(Output::CloseRelayed(node));
                 self.set_relay(cx, node, None);
             }
-            match cx.cluster.membership.live_address(node) {
-                Some(_) => self.forget_boot(node),
-                None => self.forget(node),
-            }
-            self.monitor.set_relay(node, relay);
-        } else if cx.cluster.membership.live_address(node).is_none() {
+            self.forget(node);
+        } else if !is_live {
             self.lost.set(node, cx.now + LOST_FOR);
             self.monitor.on_down(node);
             self.on_unreachable(cx, node);
@@ -578,7 +573,7 @@ impl Health {
         _ = self.links.publish(node, &[]);
         self.lists.remove(&node);
         self.boots.remove(&node);
-        self.is_changed = true;
+        self.is_graph_changed = true;
     }
 
     fn on_up(&mut self, cx: &mut Context, node: NodeId) {
@@ -589,10 +584,8 @@ impl Health {
         if self.boots.contains(&node) && self.lost.moment(&node).is_none() {
             self.on_reachable(cx, node);
         }
-        if !self.monitor_timer.is_set() {
-            let due = cx.now + self.config.latency_interval;
-            self.monitor_timer.set(due);
-        }
+        let due = cx.now + self.config.latency_interval;
+        self.monitor_timer.set_if_unset(due);
     }
 
     fn on_down(&mut self, cx: &mut Context, node: NodeId, was_direct: bool) {
@@ -617,7 +610,7 @@ impl Health {
                 let left = RELAY_PAUSE_MIN.saturating_sub(passed);
                 self.relay_pauses.set(node, cx.now + left);
             }
-            self.dial_through(cx, node);
+            self.try_relay(cx, node);
         }
     }
 
@@ -628,7 +621,7 @@ impl Health {
             if listens == address && !cx.cluster.is_direct(node) {
                 self.untried.remove(&node);
                 self.await_connection(cx.now, node);
-                self.dial_through(cx, node);
+                self.try_relay(cx, node);
             }
         }
     }
@@ -647,7 +640,7 @@ impl Health {
         self.missing.stop(&node);
         self.early_relays.stop(&node);
         self.untried.remove(&node);
-        self.is_changed |= self.unreachable.remove(&node);
+        self.is_graph_changed |= self.unreachable.remove(&node);
     }
 
     /// Restores the state of the link with a connected node, and measures the link from now on.
@@ -687,7 +680,7 @@ impl Health {
     }
 
     /// Reaches a live member through another one, at most once in `unreachable_after`.
-    fn dial_through(&mut self, cx: &mut Context, node: NodeId) {
+    fn try_relay(&mut self, cx: &mut Context, node: NodeId) {
         while self.relay_pauses.fire(cx.now).is_some() {}
         if self.monitor.relay(node).is_none()
             && self.relay_pauses.moment(&node).is_none()
@@ -762,7 +755,7 @@ impl Health {
         } else {
             self.lists.insert(owner.node, list);
         }
-        self.is_changed = true;
+        self.is_graph_changed = true;
     }
 
     fn on_links(&mut self, cx: &Context, owner: Peer, links: Option<&[u8]>) {
@@ -779,7 +772,7 @@ impl Health {
 
     fn on_timers(&mut self, cx: &mut Context) {
         while let Some(node) = self.missing.fire(cx.now) {
-            self.is_changed |= self.unreachable.insert(node);
+            self.is_graph_changed |= self.unreachable.insert(node);
             self.on_unreachable(cx, node);
         }
         while let Some(node) = self.lost.fire(cx.now) {
@@ -795,8 +788,9 @@ impl Health {
             self.judge_links(cx);
             self.compare_routes(cx);
         }
-        if self.is_changed && !self.graph_timer.is_set() {
-            self.graph_timer.set(cx.now + self.config.settle / 2);
+        if self.is_graph_changed {
+            let due = cx.now + self.config.settle / 2;
+            self.graph_timer.set_if_unset(due);
         }
         if self.graph_timer.fire(cx.now) {
             self.judge_graph(cx);
@@ -825,13 +819,11 @@ impl Health {
             let addresses = unreachable.flat_map(|node| cx.cluster.membership.addresses_of(*node));
             cx.out.extend(addresses.map(Output::Dial));
         }
-        if !self.dial_timer.is_set() {
-            self.dial_timer.set(cx.now + self.config.unreachable_after);
-        }
+        let due = cx.now + self.config.unreachable_after;
+        self.dial_timer.set_if_unset(due);
     }
 
     fn judge_links(&mut self, cx: &mut Context) {
-        let (now, out) = (cx.now, &mut *cx.out);
         let probes = match self.is_mesh {
             // Membership would not send them, and they would count as lost.
             _ if cx.cluster.has_left(self.me) => 0,
@@ -839,18 +831,18 @@ impl Health {
             false => PROBES_BEYOND_MESH,
         };
         let interval = self.config.latency_interval;
-        let findings = self.monitor.check(now, interval, probes);
-        out.extend(findings.probe.into_iter().map(Output::Probe));
+        let findings = self.monitor.check(cx.now, interval, probes);
+        cx.out.extend(findings.probe.into_iter().map(Output::Probe));
         for link in &findings.changed {
             self.stats.links_degraded += u64::from(link.state != LinkState::Good);
-            out.push(Output::Link(*link));
+            cx.out.push(Output::Link(*link));
         }
         let mut published = self.published_links.0.iter();
         let has_changed = !findings.changed.is_empty()
             || published.any(|link| self.was_cut_or_restored(link, cx.cluster));
-        self.publish_links(now, has_changed, out);
+        self.publish_links(cx, has_changed);
         if !cx.cluster.direct.is_empty() {
-            self.monitor_timer.set(now + interval);
+            self.monitor_timer.set(cx.now + interval);
         }
     }
 
@@ -865,11 +857,11 @@ impl Health {
 
     /// Publishes the links when a state has changed, in a mesh also when a peer is new, and
     /// otherwise from time to time.
-    fn publish_links(&mut self, now: Time, has_changed: bool, out: &mut Vec<Output>) {
+    fn publish_links(&mut self, cx: &mut Context, has_changed: bool) {
         let (published, at) = &self.published_links;
         let known = || self.monitor.to_publish().count().min(LINKS_MAX);
         let has_new_links = self.is_mesh && known() != published.len();
-        let (age, is_other) = (now.since(*at), has_changed || has_new_links);
+        let (age, is_other) = (cx.now.since(*at), has_changed || has_new_links);
         if !is_other && age < LINKS_INTERVAL {
             return;
         }
@@ -881,8 +873,9 @@ impl Health {
         }
         let is_like = |(new, old): (&PublishedLink, &PublishedLink)| new.is_like(old);
         if is_other || age >= LINKS_INTERVAL_MAX || !links.iter().zip(published).all(is_like) {
-            out.push(Output::PublishLinks(PublishedLink::encode(&links)));
-            self.published_links = (links, now);
+            let encoded = PublishedLink::encode(&links);
+            cx.out.push(Output::PublishLinks(encoded));
+            self.published_links = (links, cx.now);
         }
     }
 
@@ -901,7 +894,7 @@ impl Health {
 
     /// Judges the graph, and reports the status once it has held for long enough.
     fn judge_graph(&mut self, cx: &mut Context) {
-        self.is_changed = false;
+        self.is_graph_changed = false;
         let others = cx.cluster.membership.live_addresses().map(|(node, _)| node);
         let live = others.chain([self.me]).collect();
         let lists = self.lists.iter().map(|(node, list)| (*node, list));

@@ -142,17 +142,13 @@ impl LinkTable {
         };
         let mut disputed = 0;
         for link in links {
-            let Some(&to) = self
-                .indices
-                .get(&link.node)
-                .filter(|index| **index != owner)
-            else {
+            let to = self.indices.get(&link.node);
+            let Some(&to) = to.filter(|to| **to != owner) else {
                 continue;
             };
             let published = route_latency((link.latency, link.quality));
-            let back = self
-                .merge_reverse_latency(to, owner, published, near)
-                .unwrap_or(published);
+            let back = self.merge_reverse_latency(to, owner, published, near);
+            let back = back.unwrap_or(published);
             let (latency, least) = (published.max(back), published.min(back));
             disputed += u64::from(latency != NO_ROUTE && latency - least > least.max(DISPUTED));
             row.links.push(Link { to, latency });
