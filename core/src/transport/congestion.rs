@@ -59,8 +59,8 @@ pub(super) struct CongestionWindow {
     rates: [u64; 2],
     period: Duration,
     period_ends: Time,
-    /// The shortest one, in nanoseconds.
-    round_trip: Option<u64>,
+    /// The shortest one, in nanoseconds; `u64::MAX` before the first.
+    round_trip: u64,
     round_trip_at: Time,
     /// While the window is small to measure the round trip again.
     probing_until: Option<Time>,
@@ -78,7 +78,7 @@ impl Default for CongestionWindow {
             rates: [0; 2],
             period: RATE_AGE_START,
             period_ends: Time::ZERO,
-            round_trip: None,
+            round_trip: u64::MAX,
             round_trip_at: Time::ZERO,
             probing_until: None,
             measured: None,
@@ -128,8 +128,7 @@ impl CongestionWindow {
         self.update_round_trip(now, took);
         let rate = delivered.saturating_mul(1_000_000_000) / took;
         if now >= self.period_ends {
-            let shortest = self.round_trip.unwrap_or(took);
-            let ten = Duration::from_nanos(shortest.saturating_mul(10));
+            let ten = Duration::from_nanos(self.round_trip.saturating_mul(10));
             self.period_ends = now + self.period.max(ten);
             // An application-limited period does not show what the path can deliver.
             if !sample.is_app_limited {
@@ -142,8 +141,8 @@ impl CongestionWindow {
     }
 
     fn update_round_trip(&mut self, now: Time, took: u64) {
-        if self.round_trip.is_none_or(|shortest| took <= shortest) {
-            self.round_trip = Some(took);
+        if took <= self.round_trip {
+            self.round_trip = took;
             self.round_trip_at = now;
         }
         match self.probing_until {
@@ -152,7 +151,7 @@ impl CongestionWindow {
             None if now >= expiry(self.round_trip_at) => {
                 let span = PROBE_SPAN.max(Duration::from_nanos(took.saturating_mul(2)));
                 self.probing_until = Some(now + span);
-                self.round_trip = Some(took);
+                self.round_trip = took;
                 self.round_trip_at = now;
             }
             None => {}
@@ -164,10 +163,7 @@ impl CongestionWindow {
     }
 
     fn resize(&mut self) {
-        let Some(round_trip) = self.round_trip else {
-            return;
-        };
-        let path = u128::from(self.rate()) * u128::from(round_trip) / 1_000_000_000;
+        let path = u128::from(self.rate()) * u128::from(self.round_trip) / 1_000_000_000;
         let path = u64::try_from(path).unwrap_or(u64::MAX);
         let wanted = if self.probing_until.is_some() {
             path / 4

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::mem;
 
 use super::congestion::{CongestionWindow, SentSample};
-use super::frame::{self, BODY_BYTES_MAX, HEADER_LEN, Header, Kind, SEGMENT_BYTES};
+use super::frame::{self, BODY_BYTES_MAX, Header, Kind, SEGMENT_BYTES};
 use super::{LinkFault, PerClass, Priority, SubmitError};
 use crate::time::Time;
 
@@ -200,7 +200,7 @@ impl DatagramQueue {
         mut body: &[u8],
         bytes_max: usize,
     ) -> Result<(), SubmitError> {
-        let size = HEADER_LEN * body.len().div_ceil(BODY_BYTES_MAX).max(1) + body.len();
+        let size = frame::cost_of(body.len());
         if !self.is_empty() && self.len() + size > bytes_max {
             return Err(SubmitError::Full);
         }

@@ -150,6 +150,12 @@ impl Header {
         (u128::from(u64::from_le_bytes(fields)) | u128::from(self.number) << 64).to_le_bytes()
     }
 
+    /// Appends a frame without a body.
+    #[inline]
+    pub(super) fn write_empty(self, number: u64, record: &mut Vec<u8>) {
+        record.extend_from_slice(&Header { number, ..self }.encode(0));
+    }
+
     /// Appends a frame whose body the codec writes.
     pub(super) fn write_frame(self, body: &impl Serialize, record: &mut Vec<u8>) {
         let start = record.len();
@@ -192,6 +198,15 @@ impl Header {
             number: u64::from_le_bytes(number),
         };
         Ok((header, len))
+    }
+}
+
+/// The bytes of a message with the headers of its frames.
+#[inline]
+pub(super) fn cost_of(len: usize) -> usize {
+    match len {
+        ..=BODY_BYTES_MAX => len + HEADER_LEN,
+        _ => len + len.div_ceil(BODY_BYTES_MAX) * HEADER_LEN,
     }
 }
 

@@ -37,8 +37,8 @@ use super::frame::{
 use super::handshake::{Limits, Resume};
 use super::session::Attachment;
 use super::{
-    CloseReason, Config, Hello, LinkFault, Output, PathMeasurement, PerClass, Priority, Session,
-    Stats, SubmitError, VersionRange,
+    CloseReason, Config, Hello, LinkFault, NODE_BYTES_MAX, Output, PathMeasurement, PerClass,
+    Priority, Session, Stats, SubmitError, VersionRange,
 };
 use crate::id::NodeId;
 use crate::sum::xxh3_of;
@@ -50,26 +50,6 @@ const LOW: usize = Priority::Low.index();
 /// Bytes that other classes may send while a segment of `Low` waits. Then that segment is next,
 /// which gives `Low` at least a sixteenth.
 const DEFERRED_BYTES_MAX: usize = 15 * SEGMENT_BYTES;
-/// Longest message of the state machine: an append of `raft.bytes_per_append_max`, which is at most
-/// 1 MiB, and what surrounds it. No setting lowers this, because every node must take and pass on
-/// the entries of a leader with higher limits.
-const NODE_BYTES_MAX: usize = (1 << 20) + 64 * 1024;
-
-impl Config {
-    /// The size for the parts of a long transfer, or for a batch: `preferred`, unless that would
-    /// leave no room for headers in a message.
-    #[must_use]
-    pub fn part_bytes(&self, preferred: usize) -> usize {
-        preferred.min(self.message_bytes_max / 2)
-    }
-
-    /// Bytes of a message of the state machine, at most: a leader appends no entry that needs more.
-    #[must_use]
-    pub fn node_bytes_max(&self) -> usize {
-        NODE_BYTES_MAX.min(self.message_bytes_max)
-    }
-}
-
 /// Up to which multiple of the congestion window each class may send, in halves. `Critical` ignores
 /// the window.
 const WINDOW_HALVES: PerClass<Option<u64>> = [None, Some(4), Some(3), Some(2)];
@@ -518,15 +498,12 @@ impl Link {
             self.write_acks(version, session, record);
         }
         if self.node_ack_due > 0 {
-            let header = Header {
-                number: mem::take(&mut self.node_ack_due),
-                ..Header::new(version, Kind::NodeAck)
-            };
-            record.extend_from_slice(&header.encode(0));
+            let number = mem::take(&mut self.node_ack_due);
+            Header::new(version, Kind::NodeAck).write_empty(number, record);
         }
         if session.is_probe_due && self.carries(session) {
             session.is_probe_due = false;
-            record.extend_from_slice(&Header::new(version, Kind::Probe).encode(0));
+            Header::new(version, Kind::Probe).write_empty(0, record);
         }
         let has_long_pause = self.pause > self.config.keepalive_interval && !self.is_keepalive_due;
         if has_long_pause && (!record.is_empty() || self.wants_transmit(session)) {
@@ -538,12 +515,8 @@ impl Link {
     fn write_acks(&mut self, version: u8, session: &Session, record: &mut Vec<u8>) {
         for class in Priority::ALL {
             if mem::take(&mut self.is_ack_due[class.index()]) {
-                let header = Header {
-                    class,
-                    number: session.ack_number(class),
-                    ..Header::new(version, Kind::Ack)
-                };
-                record.extend_from_slice(&header.encode(0));
+                let ack = Header::new(version, Kind::Ack);
+                Header { class, ..ack }.write_empty(session.ack_number(class), record);
             }
         }
     }
@@ -646,11 +619,9 @@ impl Link {
                 self.is_ack_due = session.has_received();
                 self.write_acks(version, session, record);
             }
-            let header = Header {
-                code: if is_last { LAST } else { 0 },
-                ..Header::new(version, Kind::Goodbye)
-            };
-            record.extend_from_slice(&header.encode(0));
+            let goodbye = Header::new(version, Kind::Goodbye);
+            let code = if is_last { LAST } else { 0 };
+            Header { code, ..goodbye }.write_empty(0, record);
         } else if self.is_keepalive_due && record.is_empty() {
             self.write_keepalive(version, self.pause.saturating_mul(2), record);
         }
@@ -662,11 +633,8 @@ impl Link {
         let pause = pause.min(self.config.keepalive_interval_max).max(usual);
         self.next_pause = Some(pause);
         let extra = pause.saturating_sub(usual).as_millis();
-        let header = Header {
-            number: u64::try_from(extra).unwrap_or(u64::MAX),
-            ..Header::new(version, Kind::Keepalive)
-        };
-        record.extend_from_slice(&header.encode(0));
+        let extra = u64::try_from(extra).unwrap_or(u64::MAX);
+        Header::new(version, Kind::Keepalive).write_empty(extra, record);
     }
 
     /// How many bytes to write to the socket at once. Large writes cost less, and delay nobody on a

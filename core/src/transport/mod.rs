@@ -98,6 +98,10 @@ use crate::time::Time;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// While no attempt to connect has succeeded, another one begins at this interval.
 pub const CONNECT_INTERVAL: Duration = Duration::from_millis(250);
+/// Longest message of the state machine: an append of `raft.bytes_per_append_max`, which is at most
+/// 1 MiB, and what surrounds it. No setting lowers this, because every node must take and pass on
+/// the entries of a leader with higher limits.
+const NODE_BYTES_MAX: usize = (1 << 20) + 64 * 1024;
 
 settings! {
     /// Settings of connections and sessions.
@@ -155,6 +159,19 @@ impl Config {
         let classes = self.credit_bytes.saturating_mul(Priority::ALL.len());
         let streams = usize::from(self.streams_max) * Limits::of(self).first_stream_window(false);
         classes.saturating_add(streams.max(classes))
+    }
+
+    /// The size for the parts of a long transfer, or for a batch: `preferred`, unless that would
+    /// leave no room for headers in a message.
+    #[must_use]
+    pub fn part_bytes(&self, preferred: usize) -> usize {
+        preferred.min(self.message_bytes_max / 2)
+    }
+
+    /// Bytes of a message of the state machine, at most: a leader appends no entry that needs more.
+    #[must_use]
+    pub fn node_bytes_max(&self) -> usize {
+        NODE_BYTES_MAX.min(self.message_bytes_max)
     }
 }
 

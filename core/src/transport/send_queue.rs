@@ -8,7 +8,6 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use core::time::Duration;
 
 use super::LinkFault;
 use super::congestion::SentSample;
@@ -18,12 +17,12 @@ use crate::time::Time;
 /// Complete frames that leave together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Segment {
-    bytes: Vec<u8>,
-    frames: u64,
+    pub(super) bytes: Vec<u8>,
+    pub(super) frames: u64,
     /// The number of the last frame.
     last: u64,
     /// When the first frame was queued.
-    queued_at: Time,
+    pub(super) queued_at: Time,
     /// Set while the segment is in flight.
     sample: Option<SentSample>,
 }
@@ -215,8 +214,9 @@ impl SendQueue {
         self.waiting.front().map(|segment| segment.bytes.len())
     }
 
-    /// Moves the next segment from waiting to in flight.
-    pub(super) fn send(&mut self, now: Time, sample: SentSample) -> Option<Sent<'_>> {
+    /// Moves the next segment from waiting to in flight. Returns it, and how many of its frames
+    /// were sent before.
+    pub(super) fn send(&mut self, sample: SentSample) -> Option<(&Segment, u64)> {
         let mut segment = self.waiting.pop_front()?;
         self.turns.on_segment_sent();
         self.waiting_bytes -= segment.bytes.len();
@@ -226,13 +226,7 @@ impl SendQueue {
         self.sent = self.sent.max(segment.last);
         segment.sample = Some(sample);
         self.in_flight.push_back(segment);
-        let segment = self.in_flight.back()?;
-        Some(Sent {
-            bytes: &segment.bytes,
-            frames: segment.frames,
-            retransmitted,
-            waited: now.since(segment.queued_at),
-        })
+        Some((self.in_flight.back()?, retransmitted))
     }
 
     /// The peer has everything up to `number`. Returns whether it acknowledges anything new, and
@@ -309,17 +303,6 @@ impl SendQueue {
     }
 }
 
-/// A segment that leaves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sent<'a> {
-    pub(super) bytes: &'a [u8],
-    pub(super) frames: u64,
-    /// How many of its frames were sent before.
-    pub(super) retransmitted: u64,
-    /// How long its first frame waited.
-    pub(super) waited: Duration,
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::congestion::CongestionWindow;
@@ -340,8 +323,8 @@ mod tests {
     /// Sends the next segment: its length, frames and retransmitted frames.
     fn send(queue: &mut SendQueue) -> Option<(usize, u64, u64)> {
         let sample = CongestionWindow::default().on_sent(NOW, false);
-        let sent = queue.send(NOW, sample)?;
-        Some((sent.bytes.len(), sent.frames, sent.retransmitted))
+        let (sent, retransmitted) = queue.send(sample)?;
+        Some((sent.bytes.len(), sent.frames, retransmitted))
     }
 
     #[test]

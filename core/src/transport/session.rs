@@ -27,7 +27,7 @@ use core::mem;
 
 use super::congestion::SentSample;
 use super::flow_control::{ReceiveWindow, SendWindow};
-use super::frame::{BODY_BYTES_MAX, Frame, HEADER_LEN, Header, Kind, Partial, reassemble};
+use super::frame::{BODY_BYTES_MAX, Frame, HEADER_LEN, Header, Kind, Partial, cost_of, reassemble};
 use super::handshake::{Limits, Resume};
 use super::send_queue::SendQueue;
 use super::{
@@ -617,6 +617,7 @@ impl Session {
         }
     }
 
+    /// Counts the frames that streams have queued in a class.
     pub(super) fn stream_frames(&self, priority: Priority) -> u64 {
         self.send_queues[priority.index()].stream_frames
     }
@@ -723,9 +724,9 @@ impl Session {
             let len_max = BODY_BYTES_MAX.min(left - HEADER_LEN);
             let len = len_max.min(bytes.len() - taken);
             self.push_data(now, id, class, 0, &bytes[taken..taken + len]);
-            self.send_queues[class.index()].stream_frames += 1;
-            let reservation = &mut self.send_queues[class.index()].reservation;
-            reservation.on_stream_written(HEADER_LEN + len);
+            let queue = &mut self.send_queues[class.index()];
+            queue.stream_frames += 1;
+            queue.reservation.on_stream_written(HEADER_LEN + len);
             left -= HEADER_LEN + len;
             taken += len;
         }
@@ -797,7 +798,8 @@ impl Session {
             .ok_or(LinkFault::UnknownStream)?;
         let cost = HEADER_LEN + body.len();
         stream.window.on_received(cost)?;
-        stream.is_ended = flag == END || flag == ABORT;
+        let is_last = flag == END || flag == ABORT;
+        stream.is_ended = is_last;
         // The host takes the end of an empty stream in place of bytes. Otherwise the stream would
         // close here, before the host can refuse it.
         let is_empty = flag == END && stream.window.received() == EMPTY_STREAM_COST;
@@ -810,7 +812,7 @@ impl Session {
         } else {
             self.consume_stream(now, id, cost);
         }
-        if flag == END || flag == ABORT {
+        if is_last {
             sink(Output::StreamEnded {
                 stream: id,
                 is_complete: flag == END,
@@ -922,11 +924,11 @@ impl Session {
                     stream.is_refused = true;
                     sink(Output::StreamRefused { stream: id });
                 }
-                CLOSED if stream.is_ended && has_left => drop(self.send_streams.remove(&id)),
+                CLOSED if stream.is_ended && has_left => {
+                    self.send_streams.remove(&id);
+                    sink(Output::StreamClosed { stream: id });
+                }
                 _ => return Err(LinkFault::ImpossibleCredit),
-            }
-            if code == CLOSED {
-                sink(Output::StreamClosed { stream: id });
             }
         }
         sink(Output::Room);
@@ -947,13 +949,13 @@ impl Session {
         class: usize,
         sample: SentSample,
     ) -> Option<&[u8]> {
-        let sent = self.send_queues[class].send(now, sample)?;
+        let (sent, retransmitted) = self.send_queues[class].send(sample)?;
         self.sent_bytes = self.sent_bytes.saturating_add(sent.bytes.len());
         let stats = self.stats.get_or_insert_default();
-        stats.frames_sent += sent.frames - sent.retransmitted;
-        stats.retries += sent.retransmitted;
-        stats.queue_delay[class].add(sent.waited, sent.frames);
-        Some(sent.bytes)
+        stats.frames_sent += sent.frames - retransmitted;
+        stats.retries += retransmitted;
+        stats.queue_delay[class].add(now.since(sent.queued_at), sent.frames);
+        Some(&sent.bytes)
     }
 
     /// Bytes in flight that count against the congestion window: all but those of `Critical`.
@@ -1133,8 +1135,7 @@ impl Session {
 
     /// Whether more is to come from the peer: acknowledgements, the rest of a message or a stream,
     /// or what its host says of one of our streams.
-    #[must_use]
-    pub fn is_unfinished(&self) -> bool {
+    pub(super) fn is_unfinished(&self) -> bool {
         let (mut ours, mut theirs) = (self.send_streams.values(), self.receive_streams.values());
         self.unacked_frames() > 0
             || self.partials().next().is_some()
@@ -1157,14 +1158,6 @@ impl Session {
     #[inline]
     fn counters(&mut self) -> &mut SessionStats {
         self.stats.get_or_insert_default()
-    }
-}
-
-/// The bytes of a message with the headers of its frames.
-fn cost_of(len: usize) -> usize {
-    match len {
-        ..=BODY_BYTES_MAX => len + HEADER_LEN,
-        _ => len + len.div_ceil(BODY_BYTES_MAX) * HEADER_LEN,
     }
 }
 

@@ -663,17 +663,13 @@ impl<W> Waiters<W> {
             Output::Acked { priority, number } => {
                 let waiting = &mut self.deliveries[priority.index()];
                 while waiting.front().is_some_and(|(last, _)| last <= number) {
-                    end(
-                        waiting.pop_front().map(|it| it.1.waiter),
-                        Outcome::Delivered,
-                    );
+                    let waiter = waiting.pop_front().map(|it| it.1.waiter);
+                    end(waiter, Outcome::Delivered);
                 }
             }
             Output::Reply { id, body } => end(self.take_request(*id), Outcome::Reply(body)),
             Output::StreamRefused { stream } => end(self.take_stream(*stream), Outcome::Refused),
-            Output::StreamClosed { stream } => {
-                end(self.take_stream(*stream), Outcome::Delivered);
-            }
+            Output::StreamClosed { stream } => end(self.take_stream(*stream), Outcome::Delivered),
             Output::Lost(lost) => self.lose(lost, sink),
             Output::Established(_)
             | Output::Resumed
@@ -715,12 +711,9 @@ impl<W> Waiters<W> {
 
     /// The session is over.
     fn lose(&mut self, lost: &Lost, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
-        let outcome = |priority: usize, number| {
-            if number > lost.reached[priority] {
-                Outcome::Undelivered
-            } else {
-                Outcome::Unknown
-            }
+        let outcome = |priority: usize, number| match number > lost.reached[priority] {
+            true => Outcome::Undelivered,
+            false => Outcome::Unknown,
         };
         for (priority, waiting) in self.deliveries.iter_mut().enumerate() {
             for (number, Awaited { waiter, .. }) in mem::take(waiting) {
