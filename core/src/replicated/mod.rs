@@ -293,12 +293,8 @@ impl<M: StateMachine> Replica<M> {
         index: LogIndex,
         write: impl FnOnce(&M, &mut Vec<u8>) -> Result<(), E>,
     ) -> Result<Vec<u8>, E> {
-        let mut bytes = [0; HEAD_LEN].to_vec();
-        codec::encode(&self.replies.saved(), &mut bytes);
-        let replies = (bytes.len() - HEAD_LEN) as u64;
-        let holds = index.max(self.applied);
-        bytes[..8].copy_from_slice(&holds.0.to_le_bytes());
-        bytes[8..HEAD_LEN].copy_from_slice(&replies.to_le_bytes());
+        let (holds, replies) = (index.max(self.applied), self.replies.saved());
+        let mut bytes = codec::to_vec(&(holds, codec::encoded_len(&replies), replies));
         write(&self.state, &mut bytes)?;
         Ok(bytes)
     }
@@ -330,16 +326,10 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-/// The header before the replies of a saved state: its index, and how long the replies are.
-const HEAD_LEN: usize = 16;
-
+/// The parts of a saved state: its index, its replies behind their length, and the state itself.
 fn split(bytes: &[u8]) -> Option<(LogIndex, Vec<SavedReply>, &[u8])> {
-    let (index, rest) = bytes.split_first_chunk::<8>()?;
-    let (len, rest) = rest.split_first_chunk::<8>()?;
-    let len = usize::try_from(u64::from_le_bytes(*len)).ok()?;
-    let (replies, state) = rest.split_at_checked(len)?;
-    let replies = codec::decode_large(replies).ok()?;
-    Some((LogIndex(u64::from_le_bytes(*index)), replies, state))
+    let ((index, replies), state) = codec::borrow_first::<(LogIndex, &[u8])>(bytes)?;
+    Some((index, codec::decode_large(replies).ok()?, state))
 }
 
 /// What a snapshot of the log holds of a state that is too large for it and stays with the hosts.
@@ -367,13 +357,9 @@ pub fn keep_apart(head: &[u8], len: u64) -> Vec<u8> {
 /// What a snapshot holds of a state that is kept apart; `None` if the state itself is in there.
 #[must_use]
 pub fn kept_apart(saved: &[u8]) -> Option<KeptApart<'_>> {
-    let (len, head) = saved.strip_prefix(&KEPT_APART)?.split_first_chunk::<8>()?;
-    let (index, _) = head.split_first_chunk::<8>()?;
-    Some(KeptApart {
-        index: LogIndex(u64::from_le_bytes(*index)),
-        len: u64::from_le_bytes(*len),
-        head,
-    })
+    let (len, head) = codec::borrow_first(saved.strip_prefix(&KEPT_APART)?)?;
+    let (index, _) = codec::borrow_first(head)?;
+    Some(KeptApart { index, len, head })
 }
 
 /// Continues the checksum of replies, or of a state that travels in parts; start with 0.

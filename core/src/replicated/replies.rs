@@ -10,8 +10,6 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use serde::{Deserialize, Serialize};
-
 use crate::control::CLIENTS_MAX;
 use crate::id::{ClientId, LogIndex};
 use crate::payload::Payload;
@@ -28,8 +26,7 @@ pub(super) struct Replies {
 }
 
 /// A reply as it is saved.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct SavedReply(LogIndex, ClientId, Payload);
+pub(super) type SavedReply = (LogIndex, ClientId, Payload);
 
 impl Replies {
     pub(super) fn get(&self, index: LogIndex) -> Option<&Payload> {
@@ -56,13 +53,13 @@ impl Replies {
 
     pub(super) fn saved(&self) -> Vec<SavedReply> {
         let all = self.by_entry.iter();
-        all.map(|(index, (client, reply))| SavedReply(*index, *client, reply.clone()))
+        all.map(|(index, (client, reply))| (*index, *client, reply.clone()))
             .collect()
     }
 
     /// Takes the saved replies that are newer than the own one to the same client.
     pub(super) fn merge(&mut self, saved: Vec<SavedReply>) {
-        for SavedReply(index, client, reply) in saved {
+        for (index, client, reply) in saved {
             if self.last.get(&client).is_none_or(|own| *own < index) {
                 self.add(index, client, reply);
             }
