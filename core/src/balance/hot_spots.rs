@@ -82,7 +82,7 @@ impl HotSpots {
         // A flood is hot before its bucket is full.
         if [of_table, of_key].contains(&Some(HOT_COUNT)) {
             // Less than a minute is counted now, so nothing cools.
-            self.verdict(false, changes);
+            self.update_hot(false, changes);
         }
         let mut hot = self.hot.keys();
         hot.any(|(name, hot_key)| name == table && (hot_key.is_none() || *hot_key == key))
@@ -92,7 +92,7 @@ impl HotSpots {
     fn rotate(&mut self, now: Time, changes: &mut Vec<HotSpot>) {
         let idle = now.since(self.until).as_secs() / BUCKET.as_secs();
         for _ in 0..=idle.min(BUCKETS as u64) {
-            self.verdict(true, changes);
+            self.update_hot(true, changes);
             if self.buckets.len() == BUCKETS {
                 self.buckets.pop_front();
             }
@@ -101,7 +101,8 @@ impl HotSpots {
         self.until = now + BUCKET;
     }
 
-    fn verdict(&mut self, may_cool: bool, changes: &mut Vec<HotSpot>) {
+    /// Finds what is hot by the sums of all buckets, and appends what has changed.
+    fn update_hot(&mut self, may_cool: bool, changes: &mut Vec<HotSpot>) {
         let mut sums: BTreeMap<&Subject, (u64, u64)> = BTreeMap::new();
         for counter in self.buckets.iter().flatten() {
             let sum = sums.entry(&counter.subject).or_default();

@@ -267,21 +267,21 @@ impl Load {
         self.chosen.load(Relaxed)
     }
 
-    /// Takes over what a new routing table says. Its own soft filters apply until `careful`.
+    /// Takes the values of a new routing table, whose own soft filters end at `filtered_until`.
     pub(super) fn renew(
         &self,
         now: Time,
         weights: Weights,
         fixed: i32,
         request_weight: u32,
-        careful: Time,
+        filtered_until: Time,
     ) {
         self.request_weight.store(request_weight, Relaxed);
         self.fixed.store(fixed, Relaxed);
         self.by_latency.store(weights.latency.into(), Relaxed);
         self.by_load.store(weights.resources.into(), Relaxed);
         self.update_cost(now);
-        let mut until = careful.as_nanos().max(self.ejected_until.load(Relaxed));
+        let mut until = filtered_until.0.max(self.ejected_until.load(Relaxed));
         if self.is_busier(BUSY, now) {
             until = until.max((now + BUSY_FOR).as_nanos());
         }

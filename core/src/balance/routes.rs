@@ -64,7 +64,7 @@ pub struct Viewpoint {
 #[derive(Debug)]
 pub struct Routes<H> {
     snapshot: Arc<Snapshot>,
-    viewpoint: Arc<Viewpoint>,
+    viewpoint: Viewpoint,
     strategy: Strategy,
     weights: Weights,
     /// A rival does the request if its cost is lower by more than this.
@@ -200,7 +200,7 @@ impl<H> Routes<H> {
     pub fn new(viewpoint: Viewpoint, now: Time) -> Routes<H> {
         Routes {
             snapshot: Arc::default(),
-            viewpoint: Arc::new(viewpoint),
+            viewpoint,
             strategy: Strategy::default(),
             weights: Weights::default(),
             margin: 0,
@@ -230,10 +230,9 @@ impl<H> Routes<H> {
         self.fastest.store(fastest.unwrap_or(0), Relaxed);
         // A router that has just begun cannot tell which nodes are new: none gets a slow start.
         let can_tell = now.since(self.began) > SLOW_START;
-        let warm_at = if can_tell {
-            now + SLOW_START
-        } else {
-            Time::ZERO
+        let warm_at = match can_tell {
+            true => now + SLOW_START,
+            false => Time::ZERO,
         };
         // The capacity at which a request counts as one. Smaller counts are rounded down, which
         // least connections cannot afford. Larger ones would outweigh the latency.
@@ -262,7 +261,6 @@ impl<H> Routes<H> {
             }
         });
         let mut routes = Routes {
-            viewpoint: Arc::clone(&self.viewpoint),
             strategy,
             weights,
             margin: match strategy {
@@ -270,14 +268,10 @@ impl<H> Routes<H> {
                 Strategy::LeastConnections | Strategy::LocalityAware => 0,
                 Strategy::Adaptive(_) => factor(weights, MARGIN),
             },
-            has_fast_path: false,
             fastest: Arc::clone(&self.fastest),
-            began: self.began,
             nodes: nodes.collect(),
-            any: Group::default(),
-            tables: BTreeMap::new(),
-            lost: BTreeMap::new(),
             snapshot,
+            ..Routes::new(self.viewpoint.clone(), self.began)
         };
         routes.any = routes.group(0..routes.nodes.len());
         routes.tables = routes.index_tables();
@@ -295,7 +289,7 @@ impl<H> Routes<H> {
     }
 
     fn distance(&self, target: &Target) -> Distance {
-        let Viewpoint { zone, datacenters } = &*self.viewpoint;
+        let Viewpoint { zone, datacenters } = &self.viewpoint;
         if datacenters.first() != target.offer.datacenter.as_ref() {
             Distance::Far
         } else if *zone == target.zone {
@@ -349,25 +343,20 @@ impl<H> Routes<H> {
             let key = (rank.unwrap_or(usize::MAX), datacenter);
             by_datacenter.entry(key).or_default().push(index);
         }
+        let by_capacity = |indices: &[usize]| Schedule::weighted(indices, |it| self.capacity(it));
         let mut tiers = Vec::new();
         for ((rank, _), mut indices) in by_datacenter {
-            let by_capacity =
-                |indices: &[usize]| Schedule::weighted(indices, |it| self.capacity(it));
-            match self.strategy {
-                Strategy::RoundRobin => tiers.push(Schedule::weighted(&indices, |_| 1)),
-                Strategy::LocalityAware if rank == 0 => {
-                    tiers.push(self.by_zone(&indices));
-                    // Other zones have few turns there or none, but come before other data centres.
-                    indices.retain(|index| targets[*index].zone != self.viewpoint.zone);
-                    tiers.extend((!indices.is_empty()).then(|| by_capacity(&indices)));
-                }
-                Strategy::Adaptive(it) if it.latency > 0 => tiers.push(self.by_speed(&indices)),
-                Strategy::Adaptive(_)
-                | Strategy::LocalityAware
-                | Strategy::WeightedRoundRobin
-                | Strategy::LeastConnections => {
-                    tiers.push(by_capacity(&indices));
-                }
+            if self.strategy == Strategy::RoundRobin {
+                tiers.push(Schedule::weighted(&indices, |_| 1));
+            } else if self.strategy == Strategy::LocalityAware && rank == 0 {
+                tiers.push(self.by_zone(&indices));
+                // Other zones have few turns there or none, but come before other data centres.
+                indices.retain(|index| targets[*index].zone != self.viewpoint.zone);
+                tiers.extend((!indices.is_empty()).then(|| by_capacity(&indices)));
+            } else if self.weights.latency > 0 {
+                tiers.push(self.by_speed(&indices));
+            } else {
+                tiers.push(by_capacity(&indices));
             }
         }
         tiers
@@ -498,9 +487,8 @@ impl<H> Routes<H> {
     /// A table stays lost until a node names it, or the holder of its role names its own tables.
     fn tables_lost_since(&self, before: &Routes<H>) -> BTreeMap<String, RoleName> {
         let is_served = |role: &RoleName| {
-            let offer = self
-                .holder(role)
-                .map(|(index, _)| &self.snapshot.targets()[index].offer);
+            let holder = self.holder(role);
+            let offer = holder.map(|(index, _)| &self.snapshot.targets()[index].offer);
             offer.is_ok_and(|it| it.tables.values().flatten().any(|it| it == role))
         };
         let targets = before.snapshot.targets().iter();
@@ -531,9 +519,8 @@ impl<H> Routes<H> {
     fn refuse_lost(&self, request: &Request) -> Result<(), NoTarget> {
         let is_lost = |it: &&String| lookup(&self.lost, it).is_some() && self.table(it).is_none();
         let lost = request.writes.iter().chain(&request.reads).find(is_lost);
-        lost.map_or(Ok(()), |it| {
-            Err(NoTarget::UnknownTable { table: it.into() })
-        })
+        let lost = lost.cloned();
+        lost.map_or(Ok(()), |table| Err(NoTarget::UnknownTable { table }))
     }
 
     /// The live holder of a role.
@@ -653,15 +640,11 @@ impl<H> Routes<H> {
             return None;
         }
         let by_connections = i32::from(self.weights.connections);
-        let (a, b) = (
-            a.fast_path_cost(by_connections)?,
-            b.fast_path_cost(by_connections)?,
-        );
-        let is_cheaper = a - b > self.margin;
-        Some(if is_cheaper {
-            [rival, first]
-        } else {
-            [first, rival]
+        let a = a.fast_path_cost(by_connections)?;
+        let b = b.fast_path_cost(by_connections)?;
+        Some(match a - b > self.margin {
+            true => [rival, first],
+            false => [first, rival],
         })
     }
 
