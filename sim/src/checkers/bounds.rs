@@ -61,6 +61,8 @@ impl Checkers {
             |it| ns(it.transport.idle_timeout + it.health.unreachable_after + it.health.settle);
         let report = slowed(most(report), &drifts, None);
         let mut checkers = Checkers::default();
+        let voters = (1..=plan.voters).map(NodeId).collect();
+        checkers.snapshots_match_the_log.begins(voters);
         checkers.cut_is_seen.extra_ns = 2 * report.saturating_sub(ns(cut_is_seen::REPORT_DELAY));
         // A tenth is slack for slow clocks.
         checkers.answered_once.bound_ns = least(proposal) * 11 / 10;

@@ -16,7 +16,7 @@ const PIECE_BYTES: usize = 8 << 20;
 const PAGE_BYTES: usize = 4_096;
 
 /// Touches the memory that this many nodes will need.
-pub(super) fn prepare(nodes: u64) {
+pub(crate) fn prepare(nodes: u64) {
     if nodes < NODES_MIN as u64 {
         return;
     }

@@ -8,4 +8,4 @@ pub mod des;
 pub(crate) mod memory;
 mod queue;
 
-pub use queue::Queue;
+pub(crate) use queue::{Due, ProcessDue, Queue};

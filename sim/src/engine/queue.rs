@@ -11,9 +11,8 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
+use quorate_core::id::{LinkId, LogIndex, Peer};
 use quorate_core::seed::{Random, Seed, Stream};
-
-use super::des::Due;
 
 /// A slot of the ring is 2^23 ns wide, about 8 ms.
 const SLOT_BITS: u32 = 23;
@@ -21,6 +20,79 @@ const SLOT_BITS: u32 = 23;
 const SLOTS: usize = 2048;
 /// An empty slot keeps memory for this many entries.
 const SLOT_ENTRIES_KEPT: usize = 64;
+
+/// A scheduled event.
+///
+/// Hosts, connections, clients and faults are named by their index. `end` is 0 for the end of a
+/// connection that dialled, and 1 for the one that accepted. An event with a `turn` is dropped if
+/// its client has scheduled a later turn since.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Due {
+    /// An event for one process. It is dropped if that boot has ended.
+    Process {
+        host: usize,
+        boot: u64,
+        what: ProcessDue,
+    },
+    /// A process starts. `boot` is the one that ended, or 0 for the first start.
+    Restart { host: usize, boot: u64 },
+    /// A process with a slow CPU is ready for its next deferred event.
+    CpuFree { host: usize },
+    /// The dial with this index in `Process::dials` reaches its target address.
+    Opened { from: usize, boot: u64, dial: usize },
+    /// A segment arrives at one end of a connection.
+    Arrived { conn: usize, end: usize },
+    /// A full socket accepts bytes again.
+    Writable { conn: usize, end: usize },
+    /// A link's deadline expires.
+    LinkTick { conn: usize, end: usize },
+    /// A client writes.
+    Client { client: usize, turn: u64 },
+    /// A reader reads.
+    Reader { reader: usize, turn: u64 },
+    /// The client of a session acts.
+    Session { client: usize, turn: u64 },
+    /// The next fault of the plan, or its heal.
+    PlanEvent,
+    /// A timed fault ends.
+    FaultEnd(usize),
+    /// The peer that this fault made hostile sends a forged message.
+    Attack { fault: usize },
+    /// The checkers inspect the whole cluster.
+    PeriodicCheck,
+}
+
+/// A scheduled event for one process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProcessDue {
+    /// The node's deadline expires.
+    Wake,
+    /// The disk sync with this number completes, unless it has already.
+    Synced { sync: u64 },
+    /// The disk sync with this number is reported as stalled, if it is still in progress.
+    Stalled { sync: u64 },
+    /// The transaction and session machines have queued input or an expired deadline.
+    ServiceWake,
+    /// The host learns that `holder` has stopped using the resource of the exclusive role.
+    Release { holder: Peer },
+    /// A drained host checks whether its sessions are handed over. `restart` is the rolling restart
+    /// that it drains for.
+    Drain { restart: Option<LogIndex> },
+    /// The host begins a transfer between accounts.
+    Transfer,
+    /// The host is done with the slow work on a transaction that has this number.
+    SlowWorkDone { number: u64 },
+    /// The senders and readers of the message workload run.
+    Workload,
+    /// The dial with this index in `Process::dials` is refused, or times out.
+    DialFailed { dial: usize, is_refused: bool },
+    /// The node gets `LinkDown` for a connection that it hung up.
+    HungUp { link: LinkId },
+    /// The host finishes saving its state machine for a snapshot.
+    HostStateSaved,
+    /// The node has started and joins the cluster.
+    Join,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Entry {
@@ -45,7 +117,7 @@ impl PartialOrd for Entry {
 
 /// Scheduled events, ordered by time.
 #[derive(Clone, Debug)]
-pub struct Queue {
+pub(crate) struct Queue {
     /// The events that the current slot had when it began, the earliest last.
     sorted: Vec<Entry>,
     /// Events that were added to the current slot since.
@@ -77,7 +149,7 @@ fn ring_index(slot: u64) -> usize {
 impl Queue {
     /// Creates an empty queue.
     #[must_use]
-    pub fn new(seed: &Seed) -> Queue {
+    pub(crate) fn new(seed: &Seed) -> Queue {
         let mut order = seed.stream(Stream::EventOrder);
         let word = order.word();
         Queue {
@@ -99,7 +171,7 @@ impl Queue {
     ///
     /// # Panics
     /// If that time has passed, which is a bug of the simulator.
-    pub fn push(&mut self, at: u64, due: Due) {
+    pub(crate) fn push(&mut self, at: u64, due: Due) {
         assert!(at >= self.now, "{due:?} is scheduled in the past");
         self.number += 1;
         // One drawn word serves 64 entries; mixing in the number keeps their order unpredictable.
@@ -127,12 +199,12 @@ impl Queue {
     }
 
     /// Draws the next value of the tie-breaking random stream.
-    pub fn draw(&mut self) -> u64 {
+    pub(crate) fn draw(&mut self) -> u64 {
         self.order.word()
     }
 
     /// Removes the earliest event and returns it with its time.
-    pub fn pop(&mut self) -> Option<(u64, Due)> {
+    pub(crate) fn pop(&mut self) -> Option<(u64, Due)> {
         while self.sorted.is_empty() && self.near.is_empty() {
             if !self.advance() {
                 return None;

@@ -6,7 +6,7 @@ use quorate_core::node::{Answer, Command, Event, Refusal};
 
 use super::Simulation;
 use crate::checkers::no_stale_epoch_write::Checker as Fencing;
-use crate::engine::des::Due;
+use crate::engine::Due;
 use crate::margins::CLIENTS_MARGIN;
 use crate::marks::Mark;
 use crate::workload::{Asked, AttemptOutcome, TIMEOUT_NS};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::Simulation;
-use crate::engine::des::Due;
+use crate::engine::Due;
 use crate::marks::Mark;
 use crate::network::{Conn, Segment};
 

@@ -12,7 +12,7 @@ use quorate_core::wire::{self, Message};
 use super::host::{PendingDial, host_at};
 use super::traffic::{MESSAGE_BYTES, SessionIds};
 use super::{NEVER, Simulation, slot};
-use crate::engine::des::{Due, ProcessDue};
+use crate::engine::{Due, ProcessDue};
 use crate::marks::Mark;
 use crate::network::{Conn, End, Pipe, Segment, hops};
 

@@ -36,6 +36,18 @@ pub(super) struct Tracker {
     verdict: Option<ExpectationResult>,
 }
 
+impl Tracker {
+    pub(super) fn new(expectation: &Expectation) -> Tracker {
+        Tracker {
+            expectation: expectation.clone(),
+            begun: false,
+            leader: None,
+            subject: None,
+            verdict: None,
+        }
+    }
+}
+
 /// The past events that expectations can refer to.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
@@ -49,23 +61,9 @@ pub(super) struct History {
 type Evaluation = Result<String, String>;
 
 impl Simulation {
-    /// Creates a tracker for each expectation of the plan.
-    pub(super) fn init_expectations(&mut self) {
-        let tracker = |expectation: &Expectation| Tracker {
-            expectation: expectation.clone(),
-            begun: false,
-            leader: None,
-            subject: None,
-            verdict: None,
-        };
-        self.trackers = self.plan.expect.iter().map(tracker).collect();
-        let since = self.trackers.iter().map(|it| it.expectation.since.ns());
-        self.next_evaluation = since.min().unwrap_or(NEVER);
-    }
-
     /// Runs all evaluations that are due up to `until`, before the events at that time.
     #[inline]
-    pub fn evaluate_until(&mut self, until: u64) {
+    pub(super) fn evaluate_until(&mut self, until: u64) {
         while self.next_evaluation <= until {
             let now = self.next_evaluation;
             self.evaluate(now);

@@ -8,7 +8,7 @@ use quorate_core::raft::Role;
 use super::Simulation;
 use super::host::{Condition, Process};
 use crate::checkers::liveness_core::LivenessCore;
-use crate::engine::des::Due;
+use crate::engine::Due;
 use crate::marks::Mark;
 use crate::plan::{
     CrashPoint, DiskOutcome, Fault, NetworkLinks, PartitionMember, RaftRole, RestartOptions, Who,

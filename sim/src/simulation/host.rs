@@ -20,7 +20,7 @@ use super::message_workload::ProcessWorkload;
 use super::services::{Account, ProcessServices};
 use super::sessions::Sessions;
 use crate::disk::Disk;
-use crate::engine::des::Due;
+use crate::engine::Due;
 use crate::host_state::HostState;
 use crate::plan::{Crash, Plan};
 use crate::scenario;

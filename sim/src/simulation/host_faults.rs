@@ -7,7 +7,7 @@ use quorate_core::node::Event;
 use super::Simulation;
 use super::host::Condition;
 use super::processes::STALL_NS;
-use crate::engine::des::{Due, ProcessDue};
+use crate::engine::{Due, ProcessDue};
 use crate::marks::Mark;
 use crate::plan::Crash;
 

@@ -15,7 +15,7 @@ use super::Simulation;
 use super::host::Process;
 use crate::checkers::Verdict;
 use crate::checkers::applied_once::Application;
-use crate::engine::des::ProcessDue;
+use crate::engine::ProcessDue;
 
 /// The seed part for state machine commands.
 const COMMANDS: u64 = (1 << 32) + 2;
@@ -42,7 +42,7 @@ impl Simulation {
         let mut random = seed
             .part(client.0 << 32 | request.0)
             .stream(Stream::Workload);
-        let data = self.begin.state().draw(&mut random);
+        let data = self.state_factory.state().draw(&mut random);
         let command = MachineCommand {
             machine: name(),
             guard: Some(Guard {

@@ -31,7 +31,7 @@ use self::attacks::{ATTACKS, Attack, Knowledge};
 use super::host::{Condition, Host};
 use super::{Simulation, host_states, services};
 use crate::checkers::{applied_agree, hostile_peer};
-use crate::engine::des::Due;
+use crate::engine::Due;
 use crate::plan::{Fault, Hostile, RaftRole, Who};
 use crate::scenario;
 

@@ -23,8 +23,7 @@ impl Hasher for Count {
 impl Simulation {
     /// The bytes held by all running nodes, their sessions and their open connections, measured
     /// through their `Hash` impls. Shared data counts once per owner.
-    #[must_use]
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         let bytes = (0..self.hosts.len()).map(|host| self.held_by(host)).sum();
         let mut count = Count { bytes };
         let ends = self.conns.iter().flatten().flat_map(|conn| &conn.ends);
@@ -51,12 +50,13 @@ impl Simulation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host_state::StateFactory;
     use crate::plan::Plan;
 
     #[test]
     fn every_byte_counts() {
-        let bytes_of = |nodes| Simulation::new(&Plan::quiet("the test", 1, nodes)).held_bytes();
-        assert_eq!(bytes_of(3), 0, "nobody has started");
+        let simulation = Simulation::new(&Plan::quiet("the test", 1, 3), StateFactory::default());
+        assert_eq!(simulation.held_bytes(), 0, "nobody has started");
         let mut count = Count::default();
         (7_u32, "ab").hash(&mut count);
         assert_eq!(count.finish(), 4 + 2 + 1, "a text ends with a mark");

@@ -25,7 +25,7 @@ use crate::checkers::arrives_once::{Flow, NetworkLink};
 use crate::checkers::sends_end::Outcome;
 use crate::checkers::slow_reader_alone::SETTLED_NS;
 use crate::checkers::{Checkers, Verdict, link_memory_bounded};
-use crate::engine::des::ProcessDue;
+use crate::engine::ProcessDue;
 use crate::marks::{Mark, Marks};
 use crate::plan::Senders;
 use crate::sends::{self, Choice, Kind};

@@ -74,16 +74,14 @@ use self::readers::{Reader, Readers};
 use self::services::Services;
 pub(crate) use self::traffic::Direction;
 use crate::checkers::durable_state::vote_of;
-use crate::checkers::{Checkers, Violation};
-use crate::engine::Queue;
-use crate::engine::des::{Due, ProcessDue};
-use crate::engine::memory;
+use crate::checkers::{Checkers, Verdict, Violation};
+use crate::engine::{Due, ProcessDue, Queue, memory};
 use crate::host_state::StateFactory;
 use crate::margins::READERS_BEGIN;
 use crate::marks::Marks;
 use crate::network::{Conn, NetworkLinks};
 use crate::plan::{CrashPoint, Plan};
-use crate::record::{Record, Step};
+use crate::record::{Record, Step, What};
 use crate::report::{Report, Totals};
 use crate::steps::Kind;
 use crate::timeline;
@@ -102,12 +100,23 @@ pub const PRIMARY: &str = "primary";
 /// The role whose resource cannot check epochs.
 pub const EXCLUSIVE: &str = "device";
 
+/// Checkers that a hostile peer can mislead.
+const ASSUME_HONEST_PEERS: [&str; 7] = [
+    "accusations_are_confirmed",
+    "accused_refute",
+    "duplicates_settle",
+    "incarnation_is_own",
+    "link_delivers",
+    "relay_answers",
+    "suspects_may_refute",
+];
+
 /// The state of a run.
-pub struct Simulation {
+pub(crate) struct Simulation {
     /// The simulated time, in nanoseconds since the start of the run.
-    pub now: u64,
+    now: u64,
     /// The scheduled events.
-    pub queue: Queue,
+    queue: Queue,
     /// The faults to come, by index, and `None` for the heal; in reverse order.
     plan_events: Vec<Option<usize>>,
     plan: Plan,
@@ -122,7 +131,7 @@ pub struct Simulation {
     writers: Random,
     message_workload: MessageWorkload,
     /// Creates the replicated state machine of each host.
-    begin: StateFactory,
+    state_factory: StateFactory,
     /// The transactions and sessions of the hosts.
     services: Services,
     /// Set if the plan's mutant is a faulty host.
@@ -133,7 +142,7 @@ pub struct Simulation {
     record: Option<Box<Record>>,
     /// Sums the wall-clock time of all steps, if set. It never enters a report, which must be
     /// deterministic.
-    pub stopwatch: Option<Duration>,
+    pub(crate) stopwatch: Option<Duration>,
     /// Which links the record shows as cut, and the links' change count at that time.
     recorded_cuts: Vec<bool>,
     recorded_changes: u64,
@@ -168,14 +177,7 @@ pub struct Simulation {
 
 impl Simulation {
     /// Creates the simulation of a plan at time 0, with the process starts scheduled.
-    #[must_use]
-    pub fn new(plan: &Plan) -> Simulation {
-        Simulation::with_host_state(plan, StateFactory::default())
-    }
-
-    /// Like [`Simulation::new`], with a custom replicated state machine on the hosts.
-    #[must_use]
-    pub(crate) fn with_host_state(plan: &Plan, begin: StateFactory) -> Simulation {
+    pub(crate) fn new(plan: &Plan, state_factory: StateFactory) -> Simulation {
         let seed = Seed::from_number(plan.seed);
         let hosts: Vec<Host> = (1..=plan.nodes)
             .map(|node| host(plan, &seed, node))
@@ -206,6 +208,7 @@ impl Simulation {
             let at = READERS_BEGIN.ns() + reader as u64 * 11_000_000;
             queue.push(at, Due::Reader { reader, turn: 0 });
         }
+        let first_evaluation = plan.expect.iter().map(|it| it.since.ns()).min();
         let mut simulation = Simulation {
             services: Services::start(&mut queue, plan, &seed),
             now: 0,
@@ -223,7 +226,7 @@ impl Simulation {
             message_workload: MessageWorkload::new(
                 seed.part(MESSAGE_WORKLOAD).stream(Stream::Workload),
             ),
-            begin,
+            state_factory,
             host_fault: HostFault::of(plan.mutant.as_deref()),
             checkers,
             violation: None,
@@ -244,37 +247,45 @@ impl Simulation {
             scratch: Vec::new(),
             spare_segments: Vec::new(),
             primary: name(PRIMARY),
-            trackers: Vec::new(),
-            next_evaluation: NEVER,
+            trackers: plan.expect.iter().map(Tracker::new).collect(),
+            next_evaluation: first_evaluation.unwrap_or(NEVER),
             history: History::default(),
             unsettled_at: 0,
             answers: Vec::new(),
             hostile_peers: Vec::new(),
             had_hostile_peer: false,
         };
-        simulation.initialize();
+        for (links, change) in &plan.link_profiles {
+            let pairs = simulation.pairs(links);
+            simulation.links.change(None, pairs, *change);
+        }
         simulation
     }
 
-    /// Applies the link profiles, and sets up the initial voters and the expectations.
-    fn initialize(&mut self) {
-        for (links, change) in self.plan.link_profiles.clone() {
-            let pairs = self.pairs(&links);
-            self.links.change(None, pairs, change);
-        }
-        let voters = (1..=self.plan.voters).map(NodeId).collect();
-        self.checkers.snapshots_match_the_log.begins(voters);
-        self.init_expectations();
-    }
-
-    /// Whether a violation has ended the run.
-    #[must_use]
-    pub fn is_over(&self) -> bool {
-        self.violation.is_some()
+    /// Handles events until the plan ends or a violation ends the run. Calls `observe` with the
+    /// time of each event before handling it.
+    pub(crate) fn run(&mut self, mut observe: impl FnMut(&Simulation, u64)) {
+        memory::prepare(self.plan.nodes);
+        let end = self.plan.end.ns();
+        self.catch_panic(|simulation| {
+            while let Some((at, due)) = simulation.queue.pop() {
+                if at > end || simulation.violation.is_some() {
+                    break;
+                }
+                observe(simulation, at);
+                simulation.evaluate_until(at);
+                simulation.now = at;
+                simulation.on_due(due);
+                simulation.note_conditions();
+            }
+            if simulation.violation.is_none() {
+                simulation.evaluate_until(end);
+            }
+        });
     }
 
     /// Handles an event, or defers it if its process is paused or busy.
-    pub fn on_due(&mut self, due: Due) {
+    fn on_due(&mut self, due: Due) {
         match self.host_of(&due) {
             Some(host) if self.hosts[host].paused => self.hosts[host].backlog.push(due),
             Some(host) if self.defer_if_busy(host, due) => {}
@@ -352,8 +363,7 @@ impl Simulation {
     }
 
     /// Runs the final checks and builds the report.
-    #[must_use]
-    pub fn finish(mut self) -> Report {
+    pub(crate) fn finish(mut self) -> Report {
         self.run_final_checks();
         self.totals.simulated_ns = self.now;
         (self.totals.longest_gap_ns, self.totals.longest_gap_from_ns) = self.longest_gap();
@@ -383,16 +393,38 @@ impl Simulation {
     }
 
     /// Runs the end-of-run checks, unless the run has already failed.
-    pub fn run_final_checks(&mut self) {
+    pub(crate) fn run_final_checks(&mut self) {
         if self.violation.is_none() {
             self.catch_panic(Simulation::check_everything);
         }
     }
 
     /// Reports a panic in `work` as a violation, so that its plan is saved, shrunk and replayed.
-    pub(crate) fn catch_panic(&mut self, work: impl FnOnce(&mut Simulation)) {
+    fn catch_panic(&mut self, work: impl FnOnce(&mut Simulation)) {
         let verdict = crate::panics::catch(|| work(self));
         self.verify("no_panic", verdict);
+    }
+
+    /// Keeps the first violation of a run.
+    fn verify(&mut self, checker: &'static str, verdict: Verdict) {
+        if let Err(what) = verdict {
+            self.record_violation(checker, what);
+        }
+    }
+
+    #[cold]
+    fn record_violation(&mut self, checker: &'static str, what: String) {
+        // These checkers judge a node by what its peers say, so hostile peers invalidate them.
+        let assumes_honesty = ASSUME_HONEST_PEERS.contains(&checker);
+        if self.violation.is_none() && !(self.had_hostile_peer && assumes_honesty) {
+            let violation = Violation {
+                checker,
+                at_ns: self.now,
+                what,
+            };
+            self.note(None, What::Violated(violation.clone()));
+            self.violation = Some(violation);
+        }
     }
 
     /// Hashes the next value of every random stream. Two runs that consumed different amounts of

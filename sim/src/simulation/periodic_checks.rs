@@ -19,7 +19,7 @@ use super::host::{Host, Process};
 use super::hostile;
 use crate::checkers::elected_by_majority::voter_sets;
 use crate::checkers::{Verdict, applied_agree, outbox_bounded, placement_settles};
-use crate::engine::des::Due;
+use crate::engine::Due;
 use crate::plan::{RaftRole, Who};
 use crate::span::Span;
 

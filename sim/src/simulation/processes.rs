@@ -17,7 +17,7 @@ use super::host::{Condition, Process};
 use super::message_workload::ProcessWorkload;
 use super::sessions::Sessions;
 use super::{NEVER, Simulation, host_mutants};
-use crate::engine::des::{Due, ProcessDue};
+use crate::engine::{Due, ProcessDue};
 use crate::marks::Mark;
 use crate::mutants;
 use crate::plan::{Crash, CrashPoint};
@@ -77,7 +77,7 @@ impl Simulation {
         let boot = host.boot;
         // A host whose log is new must not go on from a state of the old one.
         host.kept_state.take_if(|_| start.last == Lsn(0));
-        let mut host_state = self.begin.state();
+        let mut host_state = self.state_factory.state();
         if let Some(kept) = &host.kept_state
             && let Err(error) = host_state.restore(kept)
         {

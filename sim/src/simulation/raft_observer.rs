@@ -1,4 +1,5 @@
-//! Shows the checkers how a step changed a node's Raft state and roles; keeps the first violation.
+//! Shows the checkers how a step changed a node's Raft state and roles, and the entries that
+//! a leader appends.
 
 use quorate_core::control::{Command, Envelope, PlacementCommand};
 use quorate_core::id::{Epoch, LogIndex, NodeId, RoleName, Term};
@@ -9,45 +10,12 @@ use quorate_core::wire::{Message, codec};
 
 use super::host::Host;
 use super::{EXCLUSIVE, Simulation};
+use crate::checkers::committed_is_durable;
 use crate::checkers::exclusive_roles_wait::Belief;
-use crate::checkers::{Verdict, Violation, committed_is_durable};
 use crate::marks::Mark;
 use crate::plan::{RaftRole, Who};
-use crate::record::What;
-
-/// Checkers that a hostile peer can mislead.
-const ASSUME_HONEST_PEERS: [&str; 7] = [
-    "accusations_are_confirmed",
-    "accused_refute",
-    "duplicates_settle",
-    "incarnation_is_own",
-    "link_delivers",
-    "relay_answers",
-    "suspects_may_refute",
-];
 
 impl Simulation {
-    pub(super) fn verify(&mut self, checker: &'static str, verdict: Verdict) {
-        if let Err(what) = verdict {
-            self.record_violation(checker, what);
-        }
-    }
-
-    #[cold]
-    fn record_violation(&mut self, checker: &'static str, what: String) {
-        // These checkers judge a node by what its peers say, so hostile peers invalidate them.
-        let assumes_honesty = ASSUME_HONEST_PEERS.contains(&checker);
-        if self.violation.is_none() && !(self.had_hostile_peer && assumes_honesty) {
-            let violation = Violation {
-                checker,
-                at_ns: self.now,
-                what,
-            };
-            self.note(None, What::Violated(violation.clone()));
-            self.violation = Some(violation);
-        }
-    }
-
     /// Checks a step's changes to leadership, the log, the commit index and the voters.
     pub(super) fn observe_raft(&mut self, index: usize, actions: &[Action]) {
         self.observe_soft_state(index);

@@ -14,7 +14,7 @@ use quorate_core::raft::Unconfirmed;
 use quorate_core::seed::Random;
 
 use super::Simulation;
-use crate::engine::des::Due;
+use crate::engine::Due;
 use crate::margins::CLIENTS_MARGIN;
 use crate::marks::Mark;
 use crate::workload::{pause, register_of};

@@ -9,14 +9,14 @@ use crate::record::{MachineCondition, NetworkLink, Record, What};
 
 impl Simulation {
     /// Starts recording.
-    pub fn keep_record(&mut self) {
+    pub(crate) fn keep_record(&mut self) {
         let record = Record::new(self.plan.mutant.as_deref());
         self.record = Some(Box::new(record));
         self.recorded_cuts = vec![false; self.hosts.len() * self.hosts.len()];
     }
 
     /// Stops recording and returns the record.
-    pub fn take_record(&mut self) -> Option<Record> {
+    pub(crate) fn take_record(&mut self) -> Option<Record> {
         self.record.take().map(|mut record| {
             record.end_ns = self.now;
             *record
@@ -24,7 +24,7 @@ impl Simulation {
     }
 
     /// Records changes to pauses, slow disks and cut links. Called after each event.
-    pub fn note_conditions(&mut self) {
+    pub(super) fn note_conditions(&mut self) {
         let Some(record) = self.record.as_deref_mut() else {
             return;
         };

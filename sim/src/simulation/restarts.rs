@@ -9,7 +9,7 @@ use quorate_core::notice::Notice;
 use quorate_core::placement;
 
 use super::{EXCLUSIVE, Simulation};
-use crate::engine::des::ProcessDue;
+use crate::engine::ProcessDue;
 use crate::span::Span;
 
 /// From the end of a process to its next start.
