@@ -33,7 +33,7 @@
 //! * **Describe a run:** a [`plan`] comes from a text in the [`scenario`] language, from the named
 //!   [`scenarios`], or from a seed ([`swarm`]).
 //! * **Run it:** an [`engine`] steps the [`simulation`] with its [`network`], [`disk`] and
-//!   [`workload`]. [`host_state`] adds your own replicated state. [`soak`] runs many seeds.
+//!   clients. [`host_state`] adds your own replicated state. [`soak`] runs many seeds.
 //! * **Judge it:** the [`checkers`] hold for every run, and [`mod@expect`] for one scenario. The
 //!   [`report`] has their results. [`marks`] and [`mutants`] show what the search reaches.
 //! * **Understand a failure:** [`shrink`] makes the plan small. [`replay`], [`why`], [`diff`] and
@@ -76,4 +76,3 @@ pub mod trace;
 pub mod view;
 pub mod why;
 mod words;
-pub mod workload;

@@ -327,7 +327,7 @@ impl Simulation {
         let views = honest.iter().filter_map(|it| self.hosts[*it].view());
         let truth: Vec<Peer> = views.map(|it| it.me()).collect();
         let initial: BTreeSet<NodeId> = (1..=self.plan.voters).map(NodeId).collect();
-        if self.workload.asks_for(self.now).is_none() {
+        if self.clients.asks_for(self.now).is_none() {
             self.checkers.hostile_peer.decided(self.now);
         }
         let mut verdict = self.checkers.hostile_peer.check(self.now);

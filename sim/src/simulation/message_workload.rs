@@ -5,23 +5,22 @@
 //!   read, and reports the outcome of every send.
 //! * I2: only the checkers know whether the other end is alive.
 
-mod endpoint;
-mod receiving;
-mod sending;
-
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use quorate_core::id::Peer;
 use quorate_core::seed::Random;
 use quorate_core::time::Time;
-use quorate_core::transport::{Config, Priority, Traffic};
+use quorate_core::transport::{
+    Config, Outgoing as Frame, Priority, Reply, SubmitError, Traffic, WaiterKey,
+};
 
-use self::endpoint::{Endpoint, QueuedSend, Sender};
-pub(super) use self::endpoint::{MessageWorkload, ProcessWorkload, Waiter};
-use super::host::Process;
+use super::clients::pause;
 use super::sessions::SessionOutput;
 use super::{Direction, Simulation};
-use crate::checkers::arrives_once::{Flow, NetworkLink};
+use crate::checkers::arrives_once::{Flow, NetworkLink, Written};
 use crate::checkers::sends_end::Outcome;
 use crate::checkers::slow_reader_alone::SETTLED_NS;
 use crate::checkers::{Checkers, Verdict, link_memory_bounded};
@@ -30,7 +29,6 @@ use crate::marks::{Mark, Marks};
 use crate::plan::Senders;
 use crate::sends::{self, Choice, Kind};
 use crate::trace::Trace;
-use crate::workload::pause;
 
 /// A host without a connection dials again after this long.
 const DIAL_AGAIN_NS: u64 = 2_000_000_000;
@@ -42,6 +40,158 @@ const LARGE_CREDITS: usize = 32;
 const ROUND_NS: u64 = 2_000_000_000;
 /// Delivery times are not checked on networks with a higher latency.
 const LATENCY_NS_MAX: u64 = 60_000_000;
+/// The deadlines of requests.
+const DEADLINE_NS: RangeInclusive<u64> = 300_000_000..=6_000_000_000;
+/// A stream is written in chunks of this size.
+const PIECE_BYTES: usize = 16 * 1024;
+/// A reader that stops reading messages reads again after this long.
+const STOPS_NS: RangeInclusive<u64> = 100_000_000..=3_000_000_000;
+/// A late reader starts to read a stream after this long.
+const LATE_NS: RangeInclusive<u64> = 200_000_000..=8_000_000_000;
+/// A slow reader takes this many pieces of a stream in a second.
+const SLOW_PIECES: u64 = 40;
+/// A reader that refuses a stream picks its byte limit below this.
+const REFUSED_BYTES: u64 = 200_000;
+/// The longest reply.
+const REPLY_BYTES: u64 = 3_000;
+
+/// The state that all senders and readers share.
+pub(super) struct MessageWorkload {
+    /// Chooses what senders send and how readers read.
+    pub(super) random: Random,
+    /// The number of sends so far.
+    serial: u64,
+    /// Violations that are not reported yet, each with the name of its checker.
+    violations: Vec<(&'static str, String)>,
+}
+
+impl MessageWorkload {
+    pub(super) fn new(random: Random) -> MessageWorkload {
+        MessageWorkload {
+            random,
+            serial: 0,
+            violations: Vec::new(),
+        }
+    }
+}
+
+/// The workload state of one process.
+#[derive(Default)]
+pub(super) struct ProcessWorkload {
+    /// By the host at the other end.
+    endpoints: BTreeMap<usize, Endpoint>,
+    senders: Vec<Sender>,
+    /// Large sends that have not ended.
+    large: BTreeSet<u64>,
+}
+
+/// A task that makes one send at a time.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sender {
+    /// How often it has sent.
+    sends: u64,
+    /// How many of its sends wait for queue space. It starts a new one only at 0.
+    waiting: u32,
+}
+
+/// The traffic in flight with one other host.
+#[derive(Default)]
+struct Endpoint {
+    /// Sends that wait for queue space.
+    waiting: VecDeque<QueuedSend>,
+    /// Queue space may have freed up, or a new reply waits.
+    is_send_due: bool,
+    /// Streams that are being written.
+    outgoing: BTreeMap<u16, Outgoing>,
+    /// Messages and requests that the reader has not taken, per class.
+    inboxes: [Inbox; Priority::ALL.len()],
+    /// Streams that arrive.
+    incoming: BTreeMap<u16, Incoming>,
+    /// Replies that the reader has made since the last `send_pending`: send id, request id, length.
+    replies: VecDeque<(u64, u64, usize)>,
+    /// When it last dialled because it had no connection.
+    dialed: u64,
+}
+
+/// A send that waits for queue space.
+#[derive(Clone, Copy, Debug)]
+struct QueuedSend {
+    id: u64,
+    choice: Choice,
+    /// Its key among the waiters, once it has found no room.
+    waiter: Option<WaiterKey>,
+    /// The index of its sender.
+    sender: usize,
+}
+
+/// Who waits for the end of a send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Waiter {
+    /// The sender of a message, a reply or a stream.
+    Sender(u64),
+    /// The sender of a request.
+    Requester(u64),
+    /// The checkers alone: a request has arrived, and its sender waits for the reply.
+    Checkers(u64),
+}
+
+impl Waiter {
+    /// The id of the send.
+    fn id(self) -> u64 {
+        let (Waiter::Sender(id) | Waiter::Requester(id) | Waiter::Checkers(id)) = self;
+        id
+    }
+}
+
+/// A stream that is being written.
+#[derive(Clone, Copy, Debug)]
+struct Outgoing {
+    id: u64,
+    len: usize,
+    written: usize,
+    /// The writer gives up after this many bytes.
+    gives_up_at: Option<usize>,
+}
+
+/// The unread messages of one priority class.
+#[derive(Clone, Debug, Default)]
+struct Inbox {
+    /// The flow-control cost of each, and its request id if it is a request.
+    items: VecDeque<(usize, Option<u64>)>,
+    /// The reader pauses until this time.
+    closed_until: u64,
+}
+
+impl Inbox {
+    fn is_slow(&self, now: u64) -> bool {
+        now < self.closed_until || !self.items.is_empty()
+    }
+}
+
+/// How a stream is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pace {
+    /// As soon as data arrives.
+    Prompt,
+    /// A little in each turn.
+    Slow,
+    /// Not before this time.
+    Late(u64),
+    /// The reader refuses the stream after this many bytes.
+    Refuses(usize),
+}
+
+/// A stream that arrives.
+#[derive(Clone, Debug)]
+struct Incoming {
+    /// The send id and length, if the checker still has them.
+    written: Option<Written>,
+    arrived: usize,
+    pace: Pace,
+    /// The flow-control costs of the unread chunks.
+    unread: VecDeque<usize>,
+    is_ended: bool,
+}
 
 /// Everything that one process needs to exchange traffic with one other host.
 struct EndpointContext<'a> {
@@ -101,24 +251,18 @@ impl Simulation {
         let spec = self.plan.workload.senders?;
         let state = &mut self.hosts[host];
         let process = state.process.as_mut()?;
-        let me = process.node.view().me();
-        let Process {
-            clock,
-            sessions,
-            process_workload,
-            ..
-        } = process;
+        let (me, own) = (process.node.view().me(), &mut process.process_workload);
         Some(EndpointContext {
             now: self.now,
-            local: clock.at(self.now),
+            local: process.clock.at(self.now),
             me,
             network_link: (host, me.boot, to),
             config: &state.config.transport,
             spec,
-            endpoint: process_workload.endpoints.entry(to).or_default(),
-            senders: &mut process_workload.senders,
-            large: &mut process_workload.large,
-            traffic: sessions.get_mut(to)?,
+            endpoint: own.endpoints.entry(to).or_default(),
+            senders: &mut own.senders,
+            large: &mut own.large,
+            traffic: process.sessions.get_mut(to)?,
             random: &mut self.message_workload.random,
             checkers: &mut self.checkers,
             trace: &mut self.trace,
@@ -337,8 +481,8 @@ impl Simulation {
     }
 
     /// Reports the violations that endpoints have collected.
-    pub(super) fn verify_workload(&mut self) {
-        for (checker, what) in std::mem::take(&mut self.message_workload.violations) {
+    fn verify_workload(&mut self) {
+        for (checker, what) in mem::take(&mut self.message_workload.violations) {
             self.verify(checker, Err(what));
         }
     }
@@ -379,6 +523,421 @@ impl Simulation {
     pub(super) fn flush_to(&mut self, host: usize, to: usize) {
         if let Some((conn, end)) = self.carrier(host, to) {
             self.flush(conn, end);
+        }
+    }
+}
+
+// The sending side of an endpoint.
+impl EndpointContext<'_> {
+    /// Submits waiting sends, replies and stream data while there is queue space.
+    fn send_pending(&mut self) {
+        self.endpoint.is_send_due = false;
+        self.send_replies();
+        self.send_waiting();
+        self.write_streams();
+    }
+
+    /// Submits waiting sends. Those that find no room become waiters.
+    fn send_waiting(&mut self) {
+        for mut send in mem::take(&mut self.endpoint.waiting) {
+            if !matches!(send.choice.kind, Kind::Stream | Kind::Long) {
+                send.choice.len = send.choice.len.min(self.traffic.session.plain_bytes_max());
+            }
+            let place = send.waiter.unwrap_or(send.choice.class.into());
+            let submitted = self.submit(send.id, send.choice, place);
+            if submitted == Err(SubmitError::Full) {
+                let Choice { class, len, .. } = send.choice;
+                let join = || self.traffic.enqueue_waiter(class, len);
+                let waiter = *send.waiter.get_or_insert_with(join);
+                if !self.traffic.has_timed_out(waiter) {
+                    self.endpoint.waiting.push_back(send);
+                    continue;
+                }
+            }
+            if let Some(waiter) = send.waiter {
+                // The later waiters are tried next anyway.
+                self.traffic.dequeue_waiter(waiter);
+            }
+            self.senders[send.sender].waiting -= 1;
+            if let Err(error) = submitted {
+                self.end(send.id, outcome(error));
+            }
+        }
+    }
+
+    fn submit(&mut self, id: u64, choice: Choice, place: WaiterKey) -> Result<(), SubmitError> {
+        let (now, class) = (self.local, choice.class);
+        let before = self.traffic.session.waiting_bytes(class);
+        match choice.kind {
+            Kind::Message | Kind::Broadcast => {
+                let (body, deadline) = (&sends::body(id, choice.len), None);
+                let frame = Frame::Message { body, deadline };
+                let number = self.traffic.submit(now, place, frame)?;
+                self.check_submitted(class, number, before, false);
+                let direction = self.direction();
+                let checkers = &mut self.checkers.link_delivers;
+                let checker = checkers.entry(direction).or_default();
+                checker.submitted(None, class, number);
+                let waiter = Waiter::Sender(id);
+                self.traffic.await_delivery(now, class, number, waiter);
+            }
+            Kind::Request => {
+                let body = &sends::body(id, choice.len);
+                let deadline = now + Duration::from_nanos(self.random.within(DEADLINE_NS));
+                let waiter = Waiter::Requester(id);
+                let (request, number) = self.traffic.request(now, place, deadline, body, waiter)?;
+                self.check_submitted(class, number, before, false);
+                let waiter = Waiter::Checkers(id);
+                self.traffic.await_delivery(now, class, number, waiter);
+                if choice.is_cancelled {
+                    self.traffic.forget_request(request);
+                    self.end(id, Outcome::Cancelled);
+                }
+            }
+            Kind::Stream | Kind::Long => self.open(id, choice)?,
+        }
+        Ok(())
+    }
+
+    fn open(&mut self, id: u64, choice: Choice) -> Result<(), SubmitError> {
+        let (len, waiter) = (choice.len, Waiter::Sender(id));
+        let total = if choice.kind == Kind::Long { len } else { 0 };
+        let stream = (self.traffic).open_stream(self.local, choice.class, total as u64, waiter)?;
+        let written = Written { id, len };
+        let direction = self.direction();
+        let checker = &mut self.checkers.arrives_once;
+        checker.opened(direction, stream, written);
+        let gives_up_at = choice.is_cancelled.then(|| self.random.index(len));
+        let outgoing = Outgoing {
+            id,
+            len,
+            written: 0,
+            gives_up_at,
+        };
+        self.endpoint.outgoing.insert(stream, outgoing);
+        Ok(())
+    }
+
+    fn direction(&self) -> Direction {
+        let (from, boot, to) = self.network_link;
+        (from, boot, to, self.traffic.session.id())
+    }
+
+    /// Shows the checkers a frame that was queued behind `before` bytes of its class.
+    fn check_submitted(&mut self, class: Priority, number: u64, before: usize, is_reply: bool) {
+        self.check_room(class, before, is_reply);
+        if class == Priority::Critical {
+            let (from, _, to) = self.network_link;
+            let checker = self.checkers.critical_first.entry((from, to)).or_default();
+            checker.submitted(number);
+        }
+    }
+
+    fn check_room(&mut self, class: Priority, before: usize, is_reply: bool) {
+        let after = self.traffic.session.waiting_bytes(class);
+        verify!(self: link_memory_bounded::accepted(before, after, is_reply, self.config));
+    }
+
+    fn send_replies(&mut self) {
+        for class in Priority::ALL {
+            while let before = self.traffic.session.waiting_bytes(class)
+                && let Some(number) = self.traffic.resume_reply(self.local, class)
+            {
+                self.check_submitted(class, number, before, true);
+            }
+        }
+        while let Some((send, id, len)) = self.endpoint.replies.pop_front() {
+            let body = sends::body(send, len.min(self.traffic.session.plain_bytes_max()));
+            let (class, waiter) = (class_of(send), Some(Waiter::Sender(send)));
+            let before = self.traffic.session.waiting_bytes(class);
+            let reply = Reply { id, body, waiter };
+            match self.traffic.reply(self.local, class, reply) {
+                Ok(Some(number)) => self.check_submitted(class, number, before, true),
+                Ok(None) => {}
+                Err(error) => self.end(send, outcome(error)),
+            }
+        }
+    }
+
+    fn write_streams(&mut self) {
+        for (stream, mut outgoing) in mem::take(&mut self.endpoint.outgoing) {
+            if self.write(stream, &mut outgoing) {
+                self.endpoint.outgoing.insert(stream, outgoing);
+            }
+        }
+    }
+
+    /// Writes as much of a stream as fits. Returns whether more remains.
+    fn write(&mut self, stream: u16, outgoing: &mut Outgoing) -> bool {
+        let (id, class) = (outgoing.id, class_of(outgoing.id));
+        let last = outgoing.gives_up_at.unwrap_or(outgoing.len);
+        while outgoing.written < last {
+            let len = (last - outgoing.written).min(PIECE_BYTES);
+            let piece = sends::piece(id, outgoing.written, len);
+            let before = self.traffic.session.waiting_bytes(class);
+            match self.traffic.session.write_stream(self.local, stream, piece) {
+                Ok(taken) => outgoing.written += taken,
+                // The outcome of a stream that is over is on its way to `ended`.
+                Err(_) => return true,
+            }
+            self.check_room(class, before, false);
+        }
+        let is_complete = outgoing.gives_up_at.is_none();
+        let ended = self.traffic.end_stream(self.local, stream, is_complete);
+        if ended.is_ok() && !is_complete {
+            self.end(id, Outcome::Cancelled);
+        }
+        ended.is_err()
+    }
+
+    /// Reports an outcome to the checkers, and ends the send if its sender waits for this.
+    fn ended(&mut self, waiter: Waiter, outcome: Outcome) {
+        let id = waiter.id();
+        if outcome == Outcome::Delivered {
+            verify!(self: arrives_once.acknowledged(id));
+        } else if outcome == Outcome::Undelivered {
+            verify!(self: arrives_once.undelivered(id));
+        }
+        let mut streams = self.endpoint.outgoing.iter();
+        if let Some((&stream, _)) = streams.find(|(_, it)| it.id == id) {
+            self.endpoint.outgoing.remove(&stream);
+            let _over_already = self.traffic.end_stream(self.local, stream, false);
+        }
+        if waiter != Waiter::Checkers(id) {
+            self.end(id, outcome);
+        }
+    }
+
+    /// Drops the incoming streams and the replies of a lost session.
+    fn on_session_lost(&mut self) {
+        let endpoint = &mut *self.endpoint;
+        endpoint.incoming.clear();
+        // Requests of the session that is over get no reply in the next one.
+        let lost = mem::take(&mut endpoint.replies);
+        let unread = endpoint.inboxes.iter_mut().flat_map(|it| &mut it.items);
+        unread.for_each(|(_, request)| *request = None);
+        for (id, ..) in lost {
+            self.end(id, Outcome::Unknown);
+        }
+        self.checkers.arrives_once.lost(self.network_link);
+        let (from, _, to) = self.network_link;
+        self.checkers.critical_first.remove(&(from, to));
+    }
+}
+
+/// The outcome of a send that could not be submitted.
+fn outcome(error: SubmitError) -> Outcome {
+    match error {
+        SubmitError::Full | SubmitError::TooLarge { .. } => Outcome::Full,
+        SubmitError::TooManyStreams { .. } => Outcome::TooManyStreams,
+        SubmitError::NoStream => Outcome::Refused,
+        SubmitError::Closed | SubmitError::NoConnection => Outcome::Unreachable,
+    }
+}
+
+// The receiving side of an endpoint.
+impl EndpointContext<'_> {
+    /// Handles one output of the session.
+    fn take(&mut self, inward: Direction, session_output: SessionOutput) {
+        let (from, boot, to, _) = inward;
+        let network_link = (from, boot, to);
+        match session_output {
+            SessionOutput::Message {
+                priority,
+                request,
+                send,
+                cost,
+                ..
+            } => {
+                self.note_arrival(send, network_link, Flow::Plain);
+                match send {
+                    Some(_) => self.receive(network_link, priority, cost, request),
+                    None => self.traffic.session.consume(self.local, priority, cost),
+                }
+            }
+            SessionOutput::Reply { send } => {
+                self.note_arrival(send, network_link, Flow::Replies);
+            }
+            SessionOutput::Acked { .. } => {}
+            SessionOutput::Opened { stream, is_long } => self.on_opened(inward, stream, is_long),
+            SessionOutput::Data {
+                stream,
+                bytes,
+                cost,
+            } => self.on_data(network_link, stream, &bytes, cost),
+            SessionOutput::Ended {
+                stream,
+                is_complete,
+            } => self.on_ended(network_link, stream, is_complete),
+            SessionOutput::Room => self.endpoint.is_send_due = true,
+        }
+    }
+
+    fn note_arrival(
+        &mut self,
+        send: Option<(u64, bool)>,
+        network_link: NetworkLink,
+        flow: impl Fn(Priority) -> Flow,
+    ) {
+        let Some((id, is_whole)) = send else {
+            return;
+        };
+        let flow = flow(class_of(id));
+        verify!(self: arrives_once.arrived(id, network_link, flow, is_whole));
+    }
+
+    /// Consumes a message or request at once, or queues it if the reader of its class is slow.
+    fn receive(
+        &mut self,
+        network_link: NetworkLink,
+        class: Priority,
+        cost: usize,
+        request: Option<u64>,
+    ) {
+        let inbox = &mut self.endpoint.inboxes[class.index()];
+        if !inbox.is_slow(self.now) && self.random.chance(self.spec.slow_permille) {
+            inbox.closed_until = self.now + self.random.within(STOPS_NS);
+            self.marks.hit(Mark::ReaderStopped);
+            let flow = Flow::Plain(class);
+            self.checkers.slow_reader_alone.slowed(network_link, flow);
+        }
+        if inbox.is_slow(self.now) {
+            inbox.items.push_back((cost, request));
+        } else {
+            self.take_one(class, cost, request);
+        }
+    }
+
+    fn take_one(&mut self, class: Priority, cost: usize, request: Option<u64>) {
+        self.traffic.session.consume(self.local, class, cost);
+        let Some(request) = request else {
+            return;
+        };
+        let len = self.random.within(sends::ID_BYTES as u64..=REPLY_BYTES);
+        let (reply, len) = (self.number(class), usize::try_from(len).unwrap_or(0));
+        self.checkers.sends_end.begun(reply, self.me, self.now, 0);
+        self.checkers.arrives_once.sent(reply);
+        self.endpoint.replies.push_back((reply, request, len));
+        self.endpoint.is_send_due = true;
+    }
+
+    /// Lets the readers consume queued messages and stream data.
+    fn read(&mut self) {
+        for class in Priority::ALL {
+            let inbox = &mut self.endpoint.inboxes[class.index()];
+            if self.now < inbox.closed_until {
+                continue;
+            }
+            for (cost, request) in mem::take(&mut inbox.items) {
+                self.take_one(class, cost, request);
+            }
+        }
+        let streams: Vec<u16> = self.endpoint.incoming.keys().copied().collect();
+        for stream in streams {
+            self.read_stream(stream);
+        }
+    }
+
+    fn read_stream(&mut self, stream: u16) {
+        let Some(incoming) = self.endpoint.incoming.get_mut(&stream) else {
+            return;
+        };
+        let pieces = match incoming.pace {
+            Pace::Slow => {
+                let pieces = SLOW_PIECES * self.spec.interval.ms() / 1_000;
+                usize::try_from(pieces).unwrap_or(usize::MAX).max(1)
+            }
+            Pace::Late(until) if self.now < until => 0,
+            Pace::Prompt | Pace::Late(_) | Pace::Refuses(_) => usize::MAX,
+        };
+        let (session, count) = (&mut self.traffic.session, pieces.min(incoming.unread.len()));
+        for cost in incoming.unread.drain(..count) {
+            session.consume_stream(self.local, stream, cost);
+        }
+        if incoming.is_ended && incoming.unread.is_empty() {
+            self.endpoint.incoming.remove(&stream);
+        }
+    }
+
+    fn on_opened(&mut self, inward: Direction, stream: u16, is_long: bool) {
+        let written = self.checkers.arrives_once.take_opened(inward, stream);
+        let pace = match self.random.chance(self.spec.slow_permille) {
+            false => Pace::Prompt,
+            // A long message is accepted whole or refused at once.
+            true if is_long => Pace::Refuses(0),
+            true => match self.random.below(3) {
+                0 => Pace::Slow,
+                1 => Pace::Late(self.now + self.random.within(LATE_NS)),
+                _ => Pace::Refuses(usize::try_from(self.random.below(REFUSED_BYTES)).unwrap_or(0)),
+            },
+        };
+        if let (Some(Written { id, .. }), true) = (written, pace != Pace::Prompt) {
+            self.checkers.slow_reader_alone.excused(id);
+        }
+        let incoming = Incoming {
+            written,
+            arrived: 0,
+            pace,
+            unread: VecDeque::new(),
+            is_ended: false,
+        };
+        if let Some(replaced) = self.endpoint.incoming.insert(stream, incoming)
+            && !(replaced.is_ended && replaced.unread.is_empty())
+        {
+            let what = format!("stream {stream} is opened while the reader still has it");
+            self.verify("arrives_once", Err(what));
+        }
+        if is_long && pace == Pace::Refuses(0) {
+            self.refuse(stream);
+        }
+    }
+
+    fn on_data(&mut self, network_link: NetworkLink, stream: u16, bytes: &[u8], cost: usize) {
+        let session = &mut self.traffic.session;
+        let Some(incoming) = self.endpoint.incoming.get_mut(&stream) else {
+            return session.consume_stream(self.local, stream, cost);
+        };
+        let at = incoming.arrived;
+        incoming.arrived += bytes.len();
+        incoming.unread.push_back(cost);
+        let (pace, arrived, written) = (incoming.pace, incoming.arrived, incoming.written);
+        if let Some(Written { id, len }) = written
+            && (arrived > len || !sends::are_bytes(id, at, bytes))
+        {
+            let flow = Flow::Stream(stream);
+            verify!(self: arrives_once.arrived(id, network_link, flow, false));
+        }
+        match pace {
+            Pace::Slow | Pace::Late(_) => {}
+            Pace::Refuses(most) if arrived > most => self.refuse(stream),
+            Pace::Prompt | Pace::Refuses(_) => self.read_stream(stream),
+        }
+    }
+
+    /// Refuses a stream, then discards its unread data, so the writer sees the refusal first.
+    fn refuse(&mut self, stream: u16) {
+        self.marks.hit(Mark::StreamRefused);
+        let session = &mut self.traffic.session;
+        session.refuse_stream(self.local, stream);
+        let incoming = self.endpoint.incoming.remove(&stream);
+        for cost in incoming.into_iter().flat_map(|incoming| incoming.unread) {
+            session.consume_stream(self.local, stream, cost);
+        }
+    }
+
+    fn on_ended(&mut self, network_link: NetworkLink, stream: u16, is_complete: bool) {
+        let Some(incoming) = self.endpoint.incoming.get_mut(&stream) else {
+            return;
+        };
+        incoming.is_ended = true;
+        let (arrived, written) = (incoming.arrived, incoming.written);
+        let is_read = incoming.unread.is_empty();
+        if let Some(Written { id, len }) = written.filter(|_| is_complete) {
+            let (flow, is_whole) = (Flow::Stream(stream), arrived == len);
+            verify!(self: arrives_once.arrived(id, network_link, flow, is_whole));
+        }
+        if is_read {
+            self.endpoint.incoming.remove(&stream);
         }
     }
 }

@@ -20,7 +20,6 @@ macro_rules! verify {
     }};
 }
 
-mod append_observer;
 mod clients;
 mod clock;
 mod connection_faults;
@@ -60,6 +59,7 @@ use quorate_core::node::{Action, Event, ValidConfig};
 use quorate_core::notice::Notice;
 use quorate_core::seed::{Random, Seed, Stream};
 
+use self::clients::Clients;
 use self::expectations::{History, Tracker};
 use self::host::{Condition, Host, PendingDial, host, host_at, name};
 use self::host_mutants::HostFault;
@@ -86,7 +86,6 @@ use crate::report::{Report, Totals};
 use crate::steps::Kind;
 use crate::timeline;
 use crate::trace::{StableHasher, Trace};
-use crate::workload::Workload;
 
 const NEVER: u64 = u64::MAX;
 /// The seed part for gossip state writes. Nodes use their ids as seed parts.
@@ -125,7 +124,7 @@ pub(crate) struct Simulation {
     links: NetworkLinks,
     network: Random,
     disks: Random,
-    workload: Workload,
+    clients: Clients,
     readers: Readers,
     /// Chooses which node writes which gossip key.
     writers: Random,
@@ -195,8 +194,8 @@ impl Simulation {
         plan_events.sort_by_key(|(at, _)| *at);
         let plan_events = plan_events.into_iter().rev().map(|(_, it)| it).collect();
         queue.push(CHECK_INTERVAL_NS, Due::PeriodicCheck);
-        let workload = Workload::new(plan.workload, seed.stream(Stream::Workload));
-        for client in 0..workload.count() {
+        let clients = Clients::new(plan.workload, seed.stream(Stream::Workload));
+        for client in 0..clients.all.len() {
             let at = plan.workload.begin.ns() + client as u64 * 7_000_000;
             queue.push(at, Due::Client { client, turn: 0 });
         }
@@ -220,7 +219,7 @@ impl Simulation {
             conns: Vec::new(),
             network: seed.stream(Stream::Network),
             disks: seed.stream(Stream::Disk),
-            workload,
+            clients,
             readers,
             writers: seed.part(WRITERS).stream(Stream::Workload),
             message_workload: MessageWorkload::new(
@@ -434,7 +433,7 @@ impl Simulation {
         fold.write_u64(self.network.word());
         fold.write_u64(self.disks.word());
         fold.write_u64(self.queue.draw());
-        fold.write_u64(self.workload.draw());
+        fold.write_u64(self.clients.random.word());
         fold.write_u64(self.readers.random.word());
         fold.write_u64(self.writers.word());
         fold.write_u64(self.message_workload.random.word());

@@ -186,14 +186,14 @@ impl Simulation {
         let (relays, clients) = (relays.check(self.now), clients.check(self.now));
         self.verify("relay_answers", relays);
         self.verify("answered_once", clients);
-        if self.workload.asks_for(self.now).is_none() {
+        if self.clients.asks_for(self.now).is_none() {
             self.checkers.core_goes_on.excused(self.now);
         }
         verify!(self: core_goes_on.check(self.now));
     }
 
     fn check_after_heal(&mut self, since: u64) {
-        if let Some(asked_for) = self.workload.asks_for(self.now) {
+        if let Some(asked_for) = self.clients.asks_for(self.now) {
             verify!(self: progress.check(since.min(asked_for)));
         }
         let views = self.hosts.iter().filter_map(Host::view);

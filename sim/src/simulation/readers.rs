@@ -14,10 +14,9 @@ use quorate_core::raft::Unconfirmed;
 use quorate_core::seed::Random;
 
 use super::Simulation;
+use super::clients::{pause, register_of};
 use crate::engine::Due;
-use crate::margins::CLIENTS_MARGIN;
 use crate::marks::Mark;
-use crate::workload::{pause, register_of};
 
 /// The prefix of readers' tickets; the reader and its turn fill the lower bits.
 const TICKETS: u64 = 0x8000 << 48;
@@ -86,11 +85,10 @@ impl Reader {
 
 impl Simulation {
     pub(super) fn on_reader(&mut self, reader: usize, turn: u64) {
-        let is_closing = self.now + CLIENTS_MARGIN.ns() > self.plan.end.ns();
-        if is_closing || self.readers.all[reader].turn != turn {
+        if self.is_closing() || self.readers.all[reader].turn != turn {
             return;
         }
-        let (live, clients) = (self.live(), self.workload.count());
+        let (live, clients) = (self.live(), self.clients.all.len());
         let Readers { all, random } = &mut self.readers;
         if let Some(host) = all[reader].pick_node(&live, random).filter(|_| clients > 0) {
             let register = random.index(clients);
@@ -178,7 +176,7 @@ impl Simulation {
             Some(Ok(bytes)) => u64::from_le_bytes(bytes),
             Some(Err(_)) => u64::MAX,
         };
-        let written = self.workload.requests(of);
+        let written = self.clients.all[of].request;
         self.totals.reads += 1;
         self.marks.hit(Mark::ReadConfirmed);
         verify!(self: reads_are_linearizable.read(of, least, value, written));

@@ -24,15 +24,15 @@ use quorate_core::transport::Outgoing;
 use quorate_core::wire::codec;
 use serde::{Deserialize, Serialize};
 
+use super::clients::pause;
 use super::host::Host;
 use super::host_mutants::HostFault;
 use super::{NEVER, Simulation};
 use crate::checkers::transfers_agree::Checker as Transfers;
 use crate::engine::{Due, ProcessDue, Queue};
-use crate::margins::{CLIENTS_MARGIN, SESSIONS_BEGIN, TRANSACTIONS_MARGIN};
+use crate::margins::{SESSIONS_BEGIN, TRANSACTIONS_MARGIN};
 use crate::marks::Mark;
 use crate::plan::Plan;
-use crate::workload::pause;
 
 /// The seed part for transactions and sessions.
 const SERVICES: u64 = 1 << 34;
@@ -763,8 +763,7 @@ impl Simulation {
 
     /// Sends or retries a client's request, on the host of its session or after reconnecting.
     pub(super) fn on_session_client(&mut self, client: usize, turn: u64) {
-        let is_closing = self.now + CLIENTS_MARGIN.ns() > self.plan.end.ns();
-        if is_closing || self.services.clients[client].turn != turn {
+        if self.is_closing() || self.services.clients[client].turn != turn {
             return;
         }
         let live = self.live();
