@@ -348,6 +348,11 @@ pub struct Conn {
 }
 
 impl Conn {
+    /// The host at an end, and the host at the other one.
+    pub fn hosts(&self, end: usize) -> (usize, usize) {
+        (self.ends[end].host, self.ends[1 - end].host)
+    }
+
     /// The hops that the bytes sent by an end take, in order.
     pub fn hops(&self, end: usize) -> Hops {
         hops(self.ends[end].host, self.relay, self.ends[1 - end].host)

@@ -6,11 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::transport::Priority;
 
-use super::Verdict;
-use crate::simulation::Direction;
-
-/// The sending host, its boot, and the receiving host.
-pub type NetworkLink = (usize, u64, usize);
+use super::{Channel, Direction, Verdict};
 
 /// A sequence of sends that must arrive in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +36,7 @@ pub struct Checker {
     /// Those that were reported to their senders as undelivered.
     undelivered: BTreeSet<u64>,
     /// The last send that arrived in each flow.
-    last: BTreeMap<(NetworkLink, Flow), u64>,
+    last: BTreeMap<(Channel, Flow), u64>,
     /// Streams that were opened, and of which nothing has arrived.
     opened: BTreeMap<(Direction, u16), VecDeque<Written>>,
 }
@@ -73,29 +69,22 @@ impl Checker {
         oldest
     }
 
-    /// Forgets the opened streams of a link whose sessions were lost.
-    pub fn lost(&mut self, network_link: NetworkLink) {
-        self.opened
-            .retain(|((from, boot, to, _), _), _| (*from, *boot, *to) != network_link);
+    /// Forgets the opened streams of a channel whose sessions were lost.
+    pub fn lost(&mut self, channel: Channel) {
+        self.opened.retain(|((of, _), _), _| *of != channel);
     }
 
     /// A send has arrived completely.
     ///
     /// # Errors
     /// It is damaged, repeated or out of order, or was reported as undelivered.
-    pub fn arrived(
-        &mut self,
-        id: u64,
-        network_link: NetworkLink,
-        flow: Flow,
-        is_whole: bool,
-    ) -> Verdict {
+    pub fn arrived(&mut self, id: u64, channel: Channel, flow: Flow, is_whole: bool) -> Verdict {
         must!(is_whole, "send {id} ({flow:?}) arrives with other bytes")?;
         must!(
             !self.undelivered.contains(&id),
             "send {id} arrives, and its sender was told that it never does"
         )?;
-        let last = self.last.entry((network_link, flow)).or_default();
+        let last = self.last.entry((channel, flow)).or_default();
         must!(
             id > *last,
             "send {id} ({flow:?}) arrives behind send {last}"
@@ -133,19 +122,19 @@ impl Checker {
 mod tests {
     use super::*;
 
-    const LINK: NetworkLink = (0, 1, 2);
+    const CHANNEL: Channel = (0, 1, 2);
     const PLAIN: Flow = Flow::Plain(Priority::Low);
 
     #[test]
     fn complete_sends_in_order_are_accepted() {
         let mut checker = Checker::default();
         (1..=4).for_each(|id| checker.sent(id));
-        assert_eq!(checker.arrived(2, LINK, PLAIN, true), Ok(()));
+        assert_eq!(checker.arrived(2, CHANNEL, PLAIN, true), Ok(()));
         assert_eq!(
-            checker.arrived(1, LINK, Flow::Replies(Priority::Low), true),
+            checker.arrived(1, CHANNEL, Flow::Replies(Priority::Low), true),
             Ok(())
         );
-        assert_eq!(checker.arrived(4, LINK, PLAIN, true), Ok(()));
+        assert_eq!(checker.arrived(4, CHANNEL, PLAIN, true), Ok(()));
         assert_eq!(checker.acknowledged(2), Ok(()));
         checker.settled(3);
         assert_eq!(checker.acknowledged(3), Ok(()), "nobody waits for it");
@@ -156,24 +145,24 @@ mod tests {
         let mut checker = Checker::default();
         (1..=3).for_each(|id| checker.sent(id));
         assert!(checker.acknowledged(1).is_err());
-        assert!(checker.arrived(1, LINK, PLAIN, false).is_err());
-        assert_eq!(checker.arrived(2, LINK, PLAIN, true), Ok(()));
-        assert!(checker.arrived(2, LINK, PLAIN, true).is_err());
-        assert!(checker.arrived(1, LINK, PLAIN, true).is_err());
+        assert!(checker.arrived(1, CHANNEL, PLAIN, false).is_err());
+        assert_eq!(checker.arrived(2, CHANNEL, PLAIN, true), Ok(()));
+        assert!(checker.arrived(2, CHANNEL, PLAIN, true).is_err());
+        assert!(checker.arrived(1, CHANNEL, PLAIN, true).is_err());
         assert_eq!(checker.undelivered(3), Ok(()));
-        assert!(checker.arrived(3, LINK, PLAIN, true).is_err());
+        assert!(checker.arrived(3, CHANNEL, PLAIN, true).is_err());
         assert!(checker.undelivered(2).is_err());
     }
 
     #[test]
     fn streams_with_one_number_are_distinguished_by_their_session() {
-        let (mut checker, direction) = (Checker::default(), (0, 1, 2, 7));
+        let (mut checker, direction) = (Checker::default(), (CHANNEL, 7));
         let written = |id| Written { id, len: 9 };
         checker.opened(direction, 1, written(5));
         checker.opened(direction, 1, written(6));
         assert_eq!(checker.take_opened(direction, 1), Some(written(5)));
-        assert_eq!(checker.take_opened((0, 1, 2, 8), 1), None);
-        checker.lost(LINK);
+        assert_eq!(checker.take_opened((CHANNEL, 8), 1), None);
+        checker.lost(CHANNEL);
         assert_eq!(checker.take_opened(direction, 1), None);
     }
 }

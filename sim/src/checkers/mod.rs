@@ -88,7 +88,11 @@ use quorate_core::durable::Durable;
 use quorate_core::id::{NodeId, Peer};
 use serde::Serialize;
 
-use crate::simulation::Direction;
+/// What one process sends to another host: the sending host, its boot, and the receiving host.
+pub type Channel = (usize, u64, usize);
+
+/// One direction of a session: a channel, and the sender's session id.
+pub type Direction = (Channel, u64);
 
 /// The result of a check. An error describes the violation.
 pub type Verdict = Result<(), String>;
@@ -155,7 +159,6 @@ pub struct Checkers {
     pub state_converges: state_converges::Checker,
     pub state_is_owned: state_is_owned::Checker,
     pub durable_state: durable_state::DurableState,
-    /// By sender and its boot, receiver, and session.
     pub link_delivers: BTreeMap<Direction, link_delivers::Checker>,
     pub arrives_once: arrives_once::Checker,
     /// By sender and receiver.

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::Verdict;
-use super::arrives_once::{Flow, NetworkLink};
+use super::arrives_once::Flow;
 use super::sends_end::Outcome;
+use super::{Channel, Verdict};
 
 /// Sends are checked only this long after the heal and after the start of both hosts.
 pub const SETTLED_NS: u64 = 8_000_000_000;
@@ -15,7 +15,7 @@ const BOUND_NS: u64 = 12_000_000_000;
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     since: u64,
-    network_link: NetworkLink,
+    channel: Channel,
     /// Unknown for a stream that is not open yet.
     flow: Option<Flow>,
 }
@@ -30,8 +30,8 @@ pub struct Checker {
 
 impl Checker {
     /// Something is sent while nothing is wrong.
-    pub fn begun(&mut self, id: u64, now: u64, network_link: NetworkLink, flow: Option<Flow>) {
-        let (from, _, to) = network_link;
+    pub fn begun(&mut self, id: u64, now: u64, channel: Channel, flow: Option<Flow>) {
+        let (from, _, to) = channel;
         let is_new = |host: &usize| {
             let started = self.started.get(host);
             started.is_none_or(|at| now.saturating_sub(*at) < SETTLED_NS)
@@ -39,7 +39,7 @@ impl Checker {
         if !is_new(&from) && !is_new(&to) {
             let sent = Sent {
                 since: now,
-                network_link,
+                channel,
                 flow,
             };
             self.sent.insert(id, sent);
@@ -56,13 +56,13 @@ impl Checker {
     pub fn ended(&mut self, host: usize) {
         self.started.remove(&host);
         self.sent
-            .retain(|_, sent| sent.network_link.0 != host && sent.network_link.2 != host);
+            .retain(|_, sent| sent.channel.0 != host && sent.channel.2 != host);
     }
 
     /// The reader of a flow is slow, so the open sends of that flow are no longer checked.
-    pub fn slowed(&mut self, network_link: NetworkLink, flow: Flow) {
+    pub fn slowed(&mut self, channel: Channel, flow: Flow) {
         self.sent
-            .retain(|_, sent| (sent.network_link, sent.flow) != (network_link, Some(flow)));
+            .retain(|_, sent| (sent.channel, sent.flow) != (channel, Some(flow)));
     }
 
     /// Stops checking a send whose reader is slow or refuses it.
@@ -86,7 +86,7 @@ impl Checker {
         must!(
             !has_failed,
             "send {id} on {:?} ends as {outcome:?} though its reader reads",
-            sent.network_link
+            sent.channel
         )
     }
 
@@ -99,9 +99,9 @@ impl Checker {
         let Some((id, sent)) = self.sent.iter().find(|(_, sent)| is_late(sent)) else {
             return Ok(());
         };
-        let (network_link, since) = (sent.network_link, sent.since / 1_000_000);
+        let (channel, since) = (sent.channel, sent.since / 1_000_000);
         Err(format!(
-            "send {id} on {network_link:?}, begun at {since} ms, is held up though its reader reads"
+            "send {id} on {channel:?}, begun at {since} ms, is held up though its reader reads"
         ))
     }
 }
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
     use quorate_core::transport::Priority;
 
-    const LINK: NetworkLink = (0, 1, 2);
+    const CHANNEL: Channel = (0, 1, 2);
     const FLOW: Flow = Flow::Plain(Priority::Normal);
     const LATE: u64 = SETTLED_NS + BOUND_NS + 1;
 
@@ -119,28 +119,28 @@ mod tests {
         let mut checker = Checker::default();
         checker.started(0, 0);
         checker.started(2, 0);
-        checker.begun(1, SETTLED_NS, LINK, Some(FLOW));
+        checker.begun(1, SETTLED_NS, CHANNEL, Some(FLOW));
         checker
     }
 
     #[test]
     fn delay_by_its_own_slow_reader_is_accepted() {
         let mut checker = begun();
-        checker.slowed(LINK, FLOW);
+        checker.slowed(CHANNEL, FLOW);
         assert_eq!(checker.check(LATE), Ok(()));
         let mut checker = begun();
         checker.excused(1);
         assert_eq!(checker.settled(1, Outcome::Full), Ok(()));
         let mut checker = begun();
         checker.ended(2);
-        checker.begun(2, SETTLED_NS, LINK, Some(FLOW));
+        checker.begun(2, SETTLED_NS, CHANNEL, Some(FLOW));
         assert_eq!(checker.check(LATE), Ok(()), "nobody is there");
     }
 
     #[test]
     fn delay_by_another_slow_reader_is_rejected() {
         let mut checker = begun();
-        checker.slowed(LINK, Flow::Plain(Priority::Low));
+        checker.slowed(CHANNEL, Flow::Plain(Priority::Low));
         checker.slowed((2, 1, 0), FLOW);
         assert_eq!(checker.check(LATE - 1), Ok(()));
         assert!(checker.check(LATE).is_err());

@@ -10,7 +10,7 @@ use quorate_core::transport::{
 use quorate_core::wire::{self, Message};
 
 use super::host::{PendingDial, host_at};
-use super::traffic::{MESSAGE_BYTES, SessionIds};
+use super::traffic::MESSAGE_BYTES;
 use super::{NEVER, Simulation, slot};
 use crate::engine::{Due, ProcessDue};
 use crate::marks::Mark;
@@ -255,7 +255,8 @@ impl Simulation {
             return None;
         }
         if low_bytes > 0 {
-            let direction = (from.host, process.node.view().me().boot, peer, session.id());
+            let channel = (from.host, process.node.view().me().boot, peer);
+            let direction = (channel, session.id());
             let sent = low_bytes.saturating_sub(session.waiting_bytes(Priority::Low));
             let checker = self.checkers.link_delivers.entry(direction).or_default();
             checker.sent_while_low_waited(bytes.len(), sent.div_ceil(MESSAGE_BYTES));
@@ -314,18 +315,10 @@ impl Simulation {
     }
 
     fn on_bytes(&mut self, conn: usize, end: usize, bytes: &[u8]) -> Option<()> {
-        let state = self.conns[conn].as_mut()?;
-        let peer = state.ends[1 - end].host;
-        let to = &mut state.ends[end];
-        let host = to.host;
-        let process = self.hosts[host].process.as_mut()?;
-        let traffic = process.sessions.get_mut(peer)?;
-        let (now, before) = (process.clock.at(self.now), SessionIds::of(&traffic.session));
-        let mut outputs = std::mem::take(&mut self.link_outputs);
-        traffic.receive(now, &mut to.link, bytes, &mut |it| outputs.push(it));
-        let ids = [before, SessionIds::of(&traffic.session)];
-        self.on_link_outputs(conn, end, ids, outputs);
-        self.flush(conn, end);
+        let (host, peer) = self.conns[conn].as_ref()?.hosts(end);
+        self.drive(conn, end, |now, own, traffic, outputs| {
+            traffic.receive(now, &mut own.link, bytes, &mut |it| outputs.push(it));
+        })?;
         if self.plan.workload.senders.is_some() {
             self.flush_to(host, peer);
         }
@@ -397,22 +390,15 @@ impl Simulation {
     /// Admits a connection for application traffic.
     pub(super) fn admit(&mut self, host: usize, link: LinkId) -> Option<()> {
         let (conn, end) = self.end_of(host, link)?;
-        let state = self.conns[conn].as_mut().filter(|it| it.ends[end].open)?;
-        let process = self.hosts[host].process.as_mut()?;
-        let traffic = process.sessions.get_mut(state.ends[1 - end].host)?;
-        let (now, before) = (process.clock.at(self.now), SessionIds::of(&traffic.session));
-        let mut outputs = std::mem::take(&mut self.link_outputs);
-        let own = &mut state.ends[end];
-        traffic.admit(now, &mut own.link, &mut |output| outputs.push(output));
-        let address = own.dialed.or(own.link.peer().map(|hello| hello.address));
-        if let Some(address) = address.filter(|_| !own.is_admitted) {
-            own.is_admitted = true;
-            traffic.on_connected(now, address);
-        }
-        let ids = [before, SessionIds::of(&traffic.session)];
-        self.on_link_outputs(conn, end, ids, outputs);
-        self.flush(conn, end);
-        Some(())
+        self.conns[conn].as_ref().filter(|it| it.ends[end].open)?;
+        self.drive(conn, end, |now, own, traffic, outputs| {
+            traffic.admit(now, &mut own.link, &mut |it| outputs.push(it));
+            let address = own.dialed.or(own.link.peer().map(|hello| hello.address));
+            if let Some(address) = address.filter(|_| !own.is_admitted) {
+                own.is_admitted = true;
+                traffic.on_connected(now, address);
+            }
+        })
     }
 
     /// Closes the ends of a dead process, as its kernel would. A silent crash notifies no peer.
@@ -450,15 +436,10 @@ impl Simulation {
         }
         to.armed = NEVER;
         let now = self.hosts[to.host].process.as_ref()?.clock.at(self.now);
-        let deadline = to.link.deadline();
-        if deadline.is_some_and(|deadline| deadline.at <= now) {
-            let mut outputs = std::mem::take(&mut self.link_outputs);
-            to.link.tick(now, &mut |output| {
-                outputs.push(TrafficOutput::Link(&output))
+        if to.link.deadline().is_some_and(|it| it.at <= now) {
+            self.drive(conn, end, |now, End { link, .. }, _, outputs| {
+                link.tick(now, &mut |it| outputs.push(TrafficOutput::Link(&it)));
             });
-            // A link tick never ends a session, so the session ids are unused.
-            self.on_link_outputs(conn, end, [SessionIds::default(); 2], outputs);
-            self.flush(conn, end);
         }
         self.arm_link(conn, end)
     }

@@ -19,6 +19,7 @@ use super::clock::Clock;
 use super::message_workload::ProcessWorkload;
 use super::services::{Account, ProcessServices};
 use super::sessions::Sessions;
+use crate::checkers::Channel;
 use crate::disk::Disk;
 use crate::engine::Due;
 use crate::host_state::HostState;
@@ -93,6 +94,12 @@ pub(super) struct PendingDial {
 }
 
 impl Process {
+    /// Its channel to another host.
+    pub(super) fn channel_to(&self, host: usize) -> Channel {
+        let me = self.node.view().me();
+        (Host::index_of(me.node), me.boot, host)
+    }
+
     /// Whether the node has marked itself as left.
     pub(super) fn has_left(&self) -> bool {
         let view = self.node.view();
@@ -176,6 +183,11 @@ impl Host {
     /// Whether its process runs and the node has reported `Started`.
     pub(super) fn is_up(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.started)
+    }
+
+    /// Its process, unless that is paused.
+    pub(super) fn running(&self) -> Option<&Process> {
+        self.process.as_ref().filter(|_| !self.paused)
     }
 
     /// Whether the sync with this number is in progress.

@@ -28,8 +28,8 @@ use quorate_core::sessions;
 use quorate_core::time::Time;
 use quorate_core::wire::Message::{self, Control, Gossip, Membership, Raft};
 
+use super::link_outputs::{LinkOutput, SessionOutput};
 use super::services::Message::Session;
-use super::sessions::{LinkOutput, SessionOutput};
 use crate::checkers::sends_end::Outcome;
 
 /// The shortest and the longest interval that the settings below accept.
@@ -426,7 +426,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         "A connection delivers bytes of a stream twice.",
         HostFault::AltersDelivered(|outputs| {
             for output in outputs {
-                if let LinkOutput::SessionOutput(SessionOutput::Data { bytes, .. }) = output {
+                if let LinkOutput::Session(SessionOutput::Data { bytes, .. }) = output {
                     bytes.extend_from_within(..);
                 }
             }
@@ -612,7 +612,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         "A connection acknowledges one message more than it has delivered.",
         HostFault::AltersDelivered(|outputs| {
             for output in outputs {
-                if let LinkOutput::SessionOutput(SessionOutput::Acked { number, .. }) = output {
+                if let LinkOutput::Session(SessionOutput::Acked { number, .. }) = output {
                     *number += 1;
                 }
             }

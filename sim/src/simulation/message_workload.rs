@@ -17,13 +17,14 @@ use quorate_core::transport::{
     Config, Outgoing as Frame, Priority, Reply, SubmitError, Traffic, WaiterKey,
 };
 
+use super::Simulation;
 use super::clients::pause;
-use super::sessions::SessionOutput;
-use super::{Direction, Simulation};
-use crate::checkers::arrives_once::{Flow, NetworkLink, Written};
+use super::link_outputs::SessionOutput;
+use super::sessions::Directions;
+use crate::checkers::arrives_once::{Flow, Written};
 use crate::checkers::sends_end::Outcome;
 use crate::checkers::slow_reader_alone::SETTLED_NS;
-use crate::checkers::{Checkers, Verdict, link_memory_bounded};
+use crate::checkers::{Channel, Checkers, Direction, Verdict, link_memory_bounded};
 use crate::engine::ProcessDue;
 use crate::marks::{Mark, Marks};
 use crate::plan::Senders;
@@ -198,8 +199,8 @@ struct EndpointContext<'a> {
     now: u64,
     local: Time,
     me: Peer,
-    /// The link from this process to the other host.
-    network_link: NetworkLink,
+    /// From this process to the other host.
+    channel: Channel,
     config: &'a Config,
     spec: Senders,
     endpoint: &'a mut Endpoint,
@@ -256,7 +257,7 @@ impl Simulation {
             now: self.now,
             local: process.clock.at(self.now),
             me,
-            network_link: (host, me.boot, to),
+            channel: (host, me.boot, to),
             config: &state.config.transport,
             spec,
             endpoint: own.endpoints.entry(to).or_default(),
@@ -358,7 +359,7 @@ impl Simulation {
             return;
         };
         let id = context.number(choice.class);
-        let (now, me, network_link) = (context.now, context.me, context.network_link);
+        let (now, me, channel) = (context.now, context.me, context.channel);
         let longer = is_large.then_some((choice.len / credit) as u64 * ROUND_NS);
         if is_large {
             context.large.insert(id);
@@ -370,7 +371,7 @@ impl Simulation {
             let is_stream = matches!(choice.kind, Kind::Stream | Kind::Long);
             let flow = (!is_stream).then_some(Flow::Plain(choice.class));
             let checker = &mut checkers.slow_reader_alone;
-            checker.begun(id, now, network_link, flow);
+            checker.begun(id, now, channel, flow);
         }
         context.senders[sender].waiting += 1;
         context.endpoint.waiting.push_back(QueuedSend {
@@ -414,30 +415,27 @@ impl Simulation {
     }
 
     /// Handles a session output. Without a message workload, messages are consumed at once.
-    pub(super) fn on_session_output(
-        &mut self,
-        directions: [Direction; 2],
-        session_output: SessionOutput,
-    ) {
-        let [outward @ (host, _, to, _), inward] = directions;
+    pub(super) fn on_session_output(&mut self, directions: Directions, output: SessionOutput) {
+        let Directions { outward, inward } = directions;
+        let ((host, _, to), _) = outward;
         let checkers = &mut self.checkers.link_delivers;
         if let SessionOutput::Message {
             priority,
             number: Some(number),
             ..
-        } = session_output
+        } = output
         {
             let verdict = (checkers.entry(inward).or_default()).delivered(priority, number);
             self.verify("link_delivers", verdict);
-        } else if let SessionOutput::Acked { priority, number } = session_output {
+        } else if let SessionOutput::Acked { priority, number } = output {
             let verdict = (checkers.entry(outward).or_default()).acknowledged(priority, number);
             self.verify("link_delivers", verdict);
         }
         if let Some(mut context) = self.endpoint_context(host, to) {
-            context.take(inward, session_output);
+            context.take(inward, output);
             return self.verify_workload();
         }
-        let SessionOutput::Message { priority, cost, .. } = session_output else {
+        let SessionOutput::Message { priority, cost, .. } = output else {
             return;
         };
         let Some(process) = self.hosts[host].process.as_mut() else {
@@ -574,7 +572,7 @@ impl EndpointContext<'_> {
                 let frame = Frame::Message { body, deadline };
                 let number = self.traffic.submit(now, place, frame)?;
                 self.check_submitted(class, number, before, false);
-                let direction = self.direction();
+                let direction = (self.channel, self.traffic.session.id());
                 let checkers = &mut self.checkers.link_delivers;
                 let checker = checkers.entry(direction).or_default();
                 checker.submitted(None, class, number);
@@ -604,7 +602,7 @@ impl EndpointContext<'_> {
         let total = if choice.kind == Kind::Long { len } else { 0 };
         let stream = (self.traffic).open_stream(self.local, choice.class, total as u64, waiter)?;
         let written = Written { id, len };
-        let direction = self.direction();
+        let direction = (self.channel, self.traffic.session.id());
         let checker = &mut self.checkers.arrives_once;
         checker.opened(direction, stream, written);
         let gives_up_at = choice.is_cancelled.then(|| self.random.index(len));
@@ -618,16 +616,11 @@ impl EndpointContext<'_> {
         Ok(())
     }
 
-    fn direction(&self) -> Direction {
-        let (from, boot, to) = self.network_link;
-        (from, boot, to, self.traffic.session.id())
-    }
-
     /// Shows the checkers a frame that was queued behind `before` bytes of its class.
     fn check_submitted(&mut self, class: Priority, number: u64, before: usize, is_reply: bool) {
         self.check_room(class, before, is_reply);
         if class == Priority::Critical {
-            let (from, _, to) = self.network_link;
+            let (from, _, to) = self.channel;
             let checker = self.checkers.critical_first.entry((from, to)).or_default();
             checker.submitted(number);
         }
@@ -719,8 +712,8 @@ impl EndpointContext<'_> {
         for (id, ..) in lost {
             self.end(id, Outcome::Unknown);
         }
-        self.checkers.arrives_once.lost(self.network_link);
-        let (from, _, to) = self.network_link;
+        self.checkers.arrives_once.lost(self.channel);
+        let (from, _, to) = self.channel;
         self.checkers.critical_first.remove(&(from, to));
     }
 }
@@ -738,10 +731,9 @@ fn outcome(error: SubmitError) -> Outcome {
 // The receiving side of an endpoint.
 impl EndpointContext<'_> {
     /// Handles one output of the session.
-    fn take(&mut self, inward: Direction, session_output: SessionOutput) {
-        let (from, boot, to, _) = inward;
-        let network_link = (from, boot, to);
-        match session_output {
+    fn take(&mut self, inward: Direction, output: SessionOutput) {
+        let (channel, _) = inward;
+        match output {
             SessionOutput::Message {
                 priority,
                 request,
@@ -749,14 +741,14 @@ impl EndpointContext<'_> {
                 cost,
                 ..
             } => {
-                self.note_arrival(send, network_link, Flow::Plain);
+                self.note_arrival(send, channel, Flow::Plain);
                 match send {
-                    Some(_) => self.receive(network_link, priority, cost, request),
+                    Some(_) => self.receive(channel, priority, cost, request),
                     None => self.traffic.session.consume(self.local, priority, cost),
                 }
             }
             SessionOutput::Reply { send } => {
-                self.note_arrival(send, network_link, Flow::Replies);
+                self.note_arrival(send, channel, Flow::Replies);
             }
             SessionOutput::Acked { .. } => {}
             SessionOutput::Opened { stream, is_long } => self.on_opened(inward, stream, is_long),
@@ -764,11 +756,11 @@ impl EndpointContext<'_> {
                 stream,
                 bytes,
                 cost,
-            } => self.on_data(network_link, stream, &bytes, cost),
+            } => self.on_data(channel, stream, &bytes, cost),
             SessionOutput::Ended {
                 stream,
                 is_complete,
-            } => self.on_ended(network_link, stream, is_complete),
+            } => self.on_ended(channel, stream, is_complete),
             SessionOutput::Room => self.endpoint.is_send_due = true,
         }
     }
@@ -776,30 +768,24 @@ impl EndpointContext<'_> {
     fn note_arrival(
         &mut self,
         send: Option<(u64, bool)>,
-        network_link: NetworkLink,
+        channel: Channel,
         flow: impl Fn(Priority) -> Flow,
     ) {
         let Some((id, is_whole)) = send else {
             return;
         };
         let flow = flow(class_of(id));
-        verify!(self: arrives_once.arrived(id, network_link, flow, is_whole));
+        verify!(self: arrives_once.arrived(id, channel, flow, is_whole));
     }
 
     /// Consumes a message or request at once, or queues it if the reader of its class is slow.
-    fn receive(
-        &mut self,
-        network_link: NetworkLink,
-        class: Priority,
-        cost: usize,
-        request: Option<u64>,
-    ) {
+    fn receive(&mut self, channel: Channel, class: Priority, cost: usize, request: Option<u64>) {
         let inbox = &mut self.endpoint.inboxes[class.index()];
         if !inbox.is_slow(self.now) && self.random.chance(self.spec.slow_permille) {
             inbox.closed_until = self.now + self.random.within(STOPS_NS);
             self.marks.hit(Mark::ReaderStopped);
             let flow = Flow::Plain(class);
-            self.checkers.slow_reader_alone.slowed(network_link, flow);
+            self.checkers.slow_reader_alone.slowed(channel, flow);
         }
         if inbox.is_slow(self.now) {
             inbox.items.push_back((cost, request));
@@ -892,7 +878,7 @@ impl EndpointContext<'_> {
         }
     }
 
-    fn on_data(&mut self, network_link: NetworkLink, stream: u16, bytes: &[u8], cost: usize) {
+    fn on_data(&mut self, channel: Channel, stream: u16, bytes: &[u8], cost: usize) {
         let session = &mut self.traffic.session;
         let Some(incoming) = self.endpoint.incoming.get_mut(&stream) else {
             return session.consume_stream(self.local, stream, cost);
@@ -905,7 +891,7 @@ impl EndpointContext<'_> {
             && (arrived > len || !sends::are_bytes(id, at, bytes))
         {
             let flow = Flow::Stream(stream);
-            verify!(self: arrives_once.arrived(id, network_link, flow, false));
+            verify!(self: arrives_once.arrived(id, channel, flow, false));
         }
         match pace {
             Pace::Slow | Pace::Late(_) => {}
@@ -925,7 +911,7 @@ impl EndpointContext<'_> {
         }
     }
 
-    fn on_ended(&mut self, network_link: NetworkLink, stream: u16, is_complete: bool) {
+    fn on_ended(&mut self, channel: Channel, stream: u16, is_complete: bool) {
         let Some(incoming) = self.endpoint.incoming.get_mut(&stream) else {
             return;
         };
@@ -934,7 +920,7 @@ impl EndpointContext<'_> {
         let is_read = incoming.unread.is_empty();
         if let Some(Written { id, len }) = written.filter(|_| is_complete) {
             let (flow, is_whole) = (Flow::Stream(stream), arrived == len);
-            verify!(self: arrives_once.arrived(id, network_link, flow, is_whole));
+            verify!(self: arrives_once.arrived(id, channel, flow, is_whole));
         }
         if is_read {
             self.endpoint.incoming.remove(&stream);

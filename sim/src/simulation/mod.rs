@@ -65,6 +65,7 @@ use self::host::{Condition, Host, PendingDial, host, host_at, name};
 use self::host_mutants::HostFault;
 use self::hostile::HostilePeer;
 pub use self::hostile::attacks;
+use self::link_outputs::LinkOutputs;
 use self::message_workload::MessageWorkload;
 use self::periodic_checks::CHECK_INTERVAL_NS;
 use self::plan_commands::CommandResult;
@@ -72,7 +73,6 @@ pub(crate) use self::plan_commands::{RESTART_MS, is_plan_ticket};
 use self::raft_observer::vote_sent;
 use self::readers::{Reader, Readers};
 use self::services::Services;
-pub(crate) use self::traffic::Direction;
 use crate::checkers::durable_state::vote_of;
 use crate::checkers::{Checkers, Verdict, Violation};
 use crate::engine::{Due, ProcessDue, Queue, memory};
@@ -156,7 +156,7 @@ pub(crate) struct Simulation {
     /// The host that sends background traffic next.
     next_sender: usize,
     actions: Vec<Action>,
-    link_outputs: sessions::LinkOutputs,
+    link_outputs: LinkOutputs,
     unflushed: Vec<(usize, usize)>,
     scratch: Vec<u8>,
     /// Empty buffers of segments that have arrived, the most recent last.
@@ -241,7 +241,7 @@ impl Simulation {
             next_to_check: 0,
             next_sender: 0,
             actions: Vec::new(),
-            link_outputs: sessions::LinkOutputs::default(),
+            link_outputs: LinkOutputs::default(),
             unflushed: Vec::new(),
             scratch: Vec::new(),
             spare_segments: Vec::new(),

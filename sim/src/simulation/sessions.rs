@@ -1,168 +1,33 @@
-//! The transport sessions between hosts: the outputs of a connection, and the timers.
+//! The transport sessions between hosts: which connection carries them, and their timers. The
+//! sessions of clients are in `services`.
 
 use std::net::SocketAddr;
 
 use quorate_core::id::Peer;
 use quorate_core::time::Time;
-use quorate_core::transport::{
-    CloseReason, Hello, Output, Priority, Stall, Traffic, TrafficOutput,
-};
-use quorate_core::wire::{Message, codec};
+use quorate_core::transport::{Session, Stall, Traffic};
 
 use super::host::PendingDial;
+use super::link_outputs::{LinkOutput, LinkOutputs};
 use super::message_workload::Waiter;
-use super::traffic::SessionIds;
-use super::{Direction, NEVER, Simulation, services};
-use crate::checkers::sends_end::Outcome;
-use crate::sends;
+use super::{NEVER, Simulation};
+use crate::checkers::{Channel, Direction};
 
-/// An owned copy of an output for the host, to be handled after the call that produced it.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum LinkOutput {
-    Resumed,
-    Lost,
-    Ended(Waiter, Outcome),
-    /// A message for the transaction and session machines.
-    Service(Box<services::Message>),
-    SessionOutput(SessionOutput),
+/// Both directions of a session, as one of its ends sees them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Directions {
+    pub(super) outward: Direction,
+    /// Its boot and id are 0 until the other end has named them.
+    pub(super) inward: Direction,
 }
 
-/// An output for the node. It is dropped if the connection has closed.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum NodeInput {
-    Established(Box<Hello>),
-    Message(Message),
-    Unreadable(String),
-    Closed(Box<CloseReason>),
-    /// A frame that no simulated host sends.
-    Unexpected,
-}
-
-/// An output for the message workload. It is delivered even if the connection has closed.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum SessionOutput {
-    /// A message (`number` is set) or a request (`request` is set). For a workload send, `send`
-    /// holds its id and whether the body is intact.
-    Message {
-        priority: Priority,
-        number: Option<u64>,
-        request: Option<u64>,
-        send: Option<(u64, bool)>,
-        cost: usize,
-    },
-    Reply {
-        send: Option<(u64, bool)>,
-    },
-    Acked {
-        priority: Priority,
-        number: u64,
-    },
-    Opened {
-        stream: u16,
-        is_long: bool,
-    },
-    Data {
-        stream: u16,
-        bytes: Vec<u8>,
-        cost: usize,
-    },
-    Ended {
-        stream: u16,
-        is_complete: bool,
-    },
-    /// The host may have more to send now.
-    Room,
-}
-
-/// The outputs of one call of a connection.
-#[derive(Default)]
-pub(super) struct LinkOutputs {
-    pub(super) for_host: Vec<LinkOutput>,
-    pub(super) for_node: Vec<NodeInput>,
-}
-
-impl LinkOutputs {
-    /// Copies the parts of a transport output that the simulation needs.
-    pub(super) fn push(&mut self, output: TrafficOutput<'_, Waiter>) {
-        let LinkOutputs { for_host, for_node } = self;
-        let output = match output {
-            TrafficOutput::Ended(waiter, outcome) => {
-                return for_host.push(LinkOutput::Ended(waiter, outcome.into()));
-            }
-            TrafficOutput::Link(output) => output,
-        };
-        let session_output = match *output {
-            Output::Resumed => return for_host.push(LinkOutput::Resumed),
-            Output::Lost(_) => return for_host.push(LinkOutput::Lost),
-            Output::Established(ref hello) => {
-                return for_node.push(NodeInput::Established(hello.clone().into()));
-            }
-            Output::Node { code, body } => {
-                return for_node.push(match Message::decode(code, body) {
-                    Ok(message) => NodeInput::Message(message),
-                    Err(error) => NodeInput::Unreadable(format!("type {code}: {error}")),
-                });
-            }
-            Output::Closed(ref reason) => {
-                return for_node.push(NodeInput::Closed(reason.clone().into()));
-            }
-            Output::Service { body } => {
-                return match codec::decode(body) {
-                    Ok(message) => for_host.push(LinkOutput::Service(Box::new(message))),
-                    Err(_) => for_node.push(NodeInput::Unexpected),
-                };
-            }
-            Output::Message {
-                priority,
-                number,
-                body,
-                cost,
-                ..
-            } => SessionOutput::Message {
-                priority,
-                number: Some(number),
-                request: None,
-                send: sends::read(body),
-                cost,
-            },
-            Output::Request {
-                priority,
-                id,
-                body,
-                cost,
-                ..
-            } => SessionOutput::Message {
-                priority,
-                number: None,
-                request: Some(id),
-                send: sends::read(body),
-                cost,
-            },
-            Output::Reply { body, .. } => SessionOutput::Reply {
-                send: sends::read(body),
-            },
-            Output::Acked { priority, number } => SessionOutput::Acked { priority, number },
-            Output::StreamOpened { stream, total, .. } => SessionOutput::Opened {
-                stream,
-                is_long: total > 0,
-            },
-            Output::StreamData { stream, body, cost } => SessionOutput::Data {
-                stream,
-                bytes: body.to_vec(),
-                cost,
-            },
-            Output::StreamEnded {
-                stream,
-                is_complete,
-            } => SessionOutput::Ended {
-                stream,
-                is_complete,
-            },
-            Output::StreamRefused { .. } | Output::StreamClosed { .. } | Output::Room => {
-                SessionOutput::Room
-            }
-        };
-        for_host.push(LinkOutput::SessionOutput(session_output));
+impl Directions {
+    pub(super) fn of(channel @ (here, _, there): Channel, session: &Session) -> Directions {
+        let (boot, id) = session.peer().unwrap_or_default();
+        Directions {
+            outward: (channel, session.id()),
+            inward: ((there, boot, here), id),
+        }
     }
 }
 
@@ -222,11 +87,8 @@ impl Sessions {
 
 impl Simulation {
     /// Updates the checkers after a connection has resumed a session or replaced a lost one.
-    pub(super) fn on_session_up(&mut self, directions: Option<[Direction; 2]>, is_lost: bool) {
-        let Some([outward, _]) = directions else {
-            return;
-        };
-        let (from, _, to, _) = outward;
+    pub(super) fn on_session_up(&mut self, outward: Direction, is_lost: bool) {
+        let ((from, _, to), _) = outward;
         self.checkers.critical_first.remove(&(from, to));
         if is_lost {
             self.on_session_lost(from, to);
@@ -239,16 +101,16 @@ impl Simulation {
     /// Tells the session that a connection ends. `is_lost` means that its process did not ask.
     pub(super) fn release(&mut self, conn: usize, end: usize, is_lost: bool) -> Option<()> {
         let state = self.conns[conn].as_mut()?;
-        let (peer, own) = (state.ends[1 - end].host, &mut state.ends[end]);
-        let host = own.host;
+        let ((host, peer), own) = (state.hosts(end), &mut state.ends[end]);
         let process = self.hosts[host].process.as_mut()?;
+        let channel = process.channel_to(peer);
         let traffic = process.sessions.get_mut(peer)?;
         if std::mem::take(&mut own.is_admitted) {
             traffic.on_disconnected(process.clock.at(self.now), is_lost);
         }
         if own.link.release(&mut traffic.session) {
-            let ids = SessionIds::of(&traffic.session);
-            self.on_session_up(self.directions_of(host, peer, ids), false);
+            let outward = (channel, traffic.session.id());
+            self.on_session_up(outward, false);
             self.flush_to(host, peer);
         }
         Some(())

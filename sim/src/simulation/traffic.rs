@@ -2,7 +2,7 @@
 //! connected peer, the least urgent first. In a large cluster the processes take turns.
 
 use quorate_core::time::Time;
-use quorate_core::transport::{Outgoing, Priority, Session};
+use quorate_core::transport::{Outgoing, Priority};
 
 use super::{Simulation, slot};
 
@@ -14,29 +14,8 @@ const FILLER: [u8; 8] = [0; 8];
 /// A message with that body and its header.
 pub(super) const MESSAGE_BYTES: usize = FILLER.len() + 16;
 
-/// One direction of a session: the sending host, its boot, the receiving host, and the sender's
-/// session id.
-pub(crate) type Direction = (usize, u64, usize, u64);
-
 /// One round uses about this many connections: enough for all those of a dozen nodes.
 const BATCHES_MAX: usize = 200;
-
-/// The ids of a session at both ends.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct SessionIds {
-    ours: u64,
-    /// The boot of the other end and its session, once they are known.
-    theirs: Option<(u64, u64)>,
-}
-
-impl SessionIds {
-    pub(super) fn of(session: &Session) -> SessionIds {
-        SessionIds {
-            ours: session.id(),
-            theirs: session.peer(),
-        }
-    }
-}
 
 impl Simulation {
     pub(super) fn send_traffic(&mut self) {
@@ -55,12 +34,9 @@ impl Simulation {
 
     /// Sends a batch over each connection of a process. Returns the number of connections.
     fn send_batches(&mut self, host: usize) -> usize {
-        let Some(process) = self.hosts[host].process.as_ref() else {
+        let Some(process) = self.hosts[host].running() else {
             return 0;
         };
-        if self.hosts[host].paused {
-            return 0;
-        }
         let links = process.node.view().links();
         let ends = links.filter_map(|(_, link)| process.links.get(slot(link)).copied());
         let (ends, now): (Vec<_>, _) = (ends.collect(), process.clock.at(self.now));
@@ -71,14 +47,12 @@ impl Simulation {
     }
 
     fn send_batch(&mut self, now: Time, conn: usize, end: usize) -> Option<()> {
-        let state = self.conns[conn]
-            .as_ref()
-            .filter(|conn| conn.ends[end].open)?;
-        let (from, to) = (state.ends[end].host, state.ends[1 - end].host);
+        let state = self.conns[conn].as_ref().filter(|it| it.ends[end].open)?;
+        let (from, to) = state.hosts(end);
         let process = self.hosts[from].process.as_mut()?;
-        let boot = process.node.view().me().boot;
+        let channel = process.channel_to(to);
         let session = &mut process.sessions.get_mut(to)?.session;
-        let direction = (from, boot, to, session.id());
+        let direction = (channel, session.id());
         let checker = self.checkers.link_delivers.entry(direction).or_default();
         // The message workload may interleave its sends, so the batch order is not checked then.
         let batch = self.plan.workload.senders.is_none().then_some(self.now);
@@ -91,18 +65,5 @@ impl Simulation {
         }
         self.unflushed.push((conn, end));
         Some(())
-    }
-
-    /// The outgoing and the incoming direction of a host's session.
-    pub(super) fn directions_of(
-        &self,
-        here: usize,
-        there: usize,
-        ids: SessionIds,
-    ) -> Option<[Direction; 2]> {
-        let boot = self.hosts[here].view()?.me().boot;
-        let (their_boot, theirs) = ids.theirs.unwrap_or_default();
-        let out = (here, boot, there, ids.ours);
-        Some([out, (there, their_boot, here, theirs)])
     }
 }
