@@ -47,7 +47,7 @@ impl LinkSet {
 
 /// The state and quality of every directed link.
 #[derive(Clone, Debug)]
-pub struct NetworkLinks {
+pub struct Network {
     /// The links that each timed fault has cut, by its index; `None` for those without an end.
     cuts: BTreeMap<Option<usize>, LinkSet>,
     /// Their union, which each segment is checked against.
@@ -60,6 +60,8 @@ pub struct NetworkLinks {
     stalled: BTreeSet<(usize, usize, usize)>,
     /// Until when each link with a bandwidth limit is busy, and under which limit.
     busy: BTreeMap<(usize, usize), (u64, u64)>,
+    /// Draws latencies and losses.
+    pub random: Random,
 }
 
 /// An override of the quality of some links.
@@ -71,11 +73,11 @@ struct Layer {
     change: Change,
 }
 
-impl NetworkLinks {
+impl Network {
     /// Creates a network in which all links are open.
     #[must_use]
-    pub fn new(nodes: usize, base: Quality) -> NetworkLinks {
-        NetworkLinks {
+    pub fn new(nodes: usize, base: Quality, random: Random) -> Network {
+        Network {
             cut: LinkSet::empty(nodes),
             changes: 0,
             cuts: BTreeMap::new(),
@@ -83,6 +85,7 @@ impl NetworkLinks {
             layers: Vec::new(),
             stalled: BTreeSet::new(),
             busy: BTreeMap::new(),
+            random,
         }
     }
 
@@ -219,36 +222,30 @@ impl NetworkLinks {
     }
 
     /// When a segment that is sent now over these hops arrives.
-    pub fn arrival_over(&mut self, now: u64, hops: Hops, bytes: usize, random: &mut Random) -> u64 {
-        let at = self.arrival(now, hops.first, bytes, random);
-        let second = hops.second;
-        second.map_or(at, |hop| self.arrival(at, hop, bytes, random))
+    pub fn arrival_over(&mut self, now: u64, hops: Hops, bytes: usize) -> u64 {
+        let at = self.arrival(now, hops.first, bytes);
+        hops.second.map_or(at, |hop| self.arrival(at, hop, bytes))
     }
 
     /// When a segment of this many bytes that is sent now arrives.
-    pub fn arrival(
-        &mut self,
-        now: u64,
-        (from, to): (usize, usize),
-        bytes: usize,
-        random: &mut Random,
-    ) -> u64 {
+    pub fn arrival(&mut self, now: u64, (from, to): (usize, usize), bytes: usize) -> u64 {
         let quality = match self.layers.is_empty() {
             true => self.base,
             false => self.quality(from, to),
         };
-        let chance = |permille: u16, random: &mut Random| permille > 0 && random.chance(permille);
+        let random = &mut self.random;
         let mut takes = random.within(quality.latency_min.ns()..=quality.latency_max.ns());
-        if chance(quality.loss_permille, random) {
+        let mut chance = |permille: u16| permille > 0 && random.chance(permille);
+        if chance(quality.loss_permille) {
             takes += RETRANSMIT_NS;
         }
-        if chance(quality.reordering_permille, random) {
+        if chance(quality.reordering_permille) {
             takes *= 2;
         }
-        if chance(quality.spike_permille, random) {
+        if chance(quality.spike_permille) {
             takes += quality.spike.ns();
         }
-        let is_twice = chance(quality.duplication_permille, random);
+        let is_twice = chance(quality.duplication_permille);
         let mut leaves = now;
         if quality.bandwidth > 0 {
             let bytes = (bytes as u64).saturating_mul(1 + u64::from(is_twice));
@@ -404,15 +401,15 @@ mod tests {
         assert_eq!(pipe.push(60, Segment::Close), 60);
     }
 
-    fn links() -> (NetworkLinks, Random) {
+    fn links() -> Network {
         let base = crate::plan::Plan::quiet("q", 1, 3).network;
         let random = Seed::from_number(1).stream(Stream::Network);
-        (NetworkLinks::new(3, base), random)
+        Network::new(3, base, random)
     }
 
     #[test]
     fn cuts_have_a_direction_and_nobody_is_cut_from_itself() {
-        let (mut links, mut random) = links();
+        let mut links = links();
         links.close(0, 1, Some(7));
         links.close(2, 2, None);
         assert!(links.is_cut(0, 1) && !links.is_cut(1, 0) && !links.is_cut(2, 2));
@@ -422,13 +419,13 @@ mod tests {
         assert!(links.is_cut(0, 1), "the later fault still holds it");
         links.end(8);
         assert!(!links.is_cut(0, 1) && !links.is_cut(1, 0));
-        let arrival = links.arrival(5, (0, 1), 9, &mut random) - 5;
+        let arrival = links.arrival(5, (0, 1), 9) - 5;
         assert!((200_000..=1_000_000).contains(&arrival));
     }
 
     #[test]
     fn quality_changes_stack_and_end_independently() {
-        let (mut links, mut random) = links();
+        let mut links = links();
         let latency = |ms| Change {
             latency: Some((Span::from_ms(ms), Span::from_ms(ms))),
             ..Change::default()
@@ -437,8 +434,7 @@ mod tests {
         links.change(None, pair.clone(), latency(10));
         links.change(Some(1), None, latency(20));
         links.change(Some(2), pair.clone(), latency(30));
-        let mut takes =
-            |links: &mut NetworkLinks, pair| links.arrival(0, pair, 1, &mut random) / 1_000_000;
+        let takes = |links: &mut Network, pair| links.arrival(0, pair, 1) / 1_000_000;
         assert_eq!(
             (takes(&mut links, (0, 1)), takes(&mut links, (1, 0))),
             (30, 20)
@@ -459,27 +455,27 @@ mod tests {
 
     #[test]
     fn bandwidth_is_shared_and_duplicates_consume_it() {
-        let (mut links, mut random) = links();
+        let mut links = links();
         let change = Change {
             latency: Some((Span::ZERO, Span::ZERO)),
             bandwidth: Some(1_000),
             ..Change::default()
         };
         links.change(Some(1), None, change);
-        assert_eq!(links.arrival(0, (0, 1), 500, &mut random), 500_000_000);
-        assert_eq!(links.arrival(0, (0, 1), 500, &mut random), 1_000_000_000);
-        assert_eq!(links.arrival(0, (1, 0), 500, &mut random), 500_000_000);
+        assert_eq!(links.arrival(0, (0, 1), 500), 500_000_000);
+        assert_eq!(links.arrival(0, (0, 1), 500), 1_000_000_000);
+        assert_eq!(links.arrival(0, (1, 0), 500), 500_000_000);
         let change = Change {
             duplication_permille: Some(1_000),
             ..Change::default()
         };
         links.change(Some(2), None, change);
-        assert_eq!(links.arrival(0, (1, 0), 500, &mut random), 1_500_000_000);
+        assert_eq!(links.arrival(0, (1, 0), 500), 1_500_000_000);
     }
 
     #[test]
     fn stall_outlasts_a_shorter_cut() {
-        let (mut links, _) = links();
+        let mut links = links();
         links.stall(0, 1, 7);
         links.close(0, 1, Some(8));
         links.end(8);

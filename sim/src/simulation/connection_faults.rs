@@ -67,21 +67,19 @@ impl Simulation {
 
     /// Sends the segments that wait behind an ended bandwidth limit at the present rate.
     pub(super) fn release_throttled(&mut self) {
-        let widened = self.links.take_widened();
+        let widened = self.network.take_widened();
         for (conn, end) in self.ends_where(|it, end| it.sends_over(end, &widened)) {
             let Some(state) = self.conns[conn].as_mut() else {
                 continue;
             };
-            let (path, random) = (state.hops(end), &mut self.network);
+            let path = state.hops(end);
             // The other hop of a relay has counted these bytes already.
-            let is_limited = |(from, to)| self.links.quality(from, to).bandwidth > 0;
+            let is_limited = |(from, to)| self.network.quality(from, to).bandwidth > 0;
             if path.any(|hop| is_limited(hop) && !widened.contains(&hop)) {
                 continue;
             }
             for (old, segment) in state.pipes[end].take_segments() {
-                let new = self
-                    .links
-                    .arrival_over(self.now, path, segment.bytes(), random);
+                let new = self.network.arrival_over(self.now, path, segment.bytes());
                 let at = state.pipes[end].push(old.min(new), segment);
                 if at != old {
                     self.queue
@@ -100,12 +98,12 @@ impl Simulation {
 
     /// Delivers the segments that a healed cut held back, after a retransmission delay.
     pub(super) fn release_held(&mut self) {
-        let is_cut = |(from, to)| self.links.is_cut(from, to);
+        let is_cut = |(from, to)| self.network.is_cut(from, to);
         let can_receive = |it: &Conn, end: usize| {
             !it.pipes[1 - end].segments.is_empty() && !it.hops(1 - end).any(is_cut)
         };
         for (conn, end) in self.ends_where(can_receive) {
-            let wait = self.network.within(1_000_000..=200_000_000);
+            let wait = self.network.random.within(1_000_000..=200_000_000);
             self.queue.push(self.now + wait, Due::Arrived { conn, end });
         }
     }

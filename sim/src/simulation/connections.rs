@@ -36,9 +36,7 @@ impl Simulation {
         let boot = self.hosts[from].boot;
         let to = host_at(address).filter(|to| *to < self.hosts.len());
         let path = hops(from, relay.map(|(relay, _)| relay), to.unwrap_or(from));
-        let at = self
-            .links
-            .arrival_over(self.now, path, 0, &mut self.network);
+        let at = self.network.arrival_over(self.now, path, 0);
         if let Some(process) = &mut self.hosts[from].process {
             let until = self.now + nanos(CONNECT_TIMEOUT);
             process.dials.push((pending, until));
@@ -59,8 +57,8 @@ impl Simulation {
         if let Some((relay, _)) = relay {
             // If the relay cannot connect, the dialling node gets no event.
             let is_open = |to: &usize| {
-                let there = self.links.is_blocked(hops(from, Some(relay), *to));
-                let back = self.links.is_blocked(hops(*to, Some(relay), from));
+                let there = self.network.is_blocked(hops(from, Some(relay), *to));
+                let back = self.network.is_blocked(hops(*to, Some(relay), from));
                 let up = [relay, *to].iter().all(|host| self.hosts[*host].is_up());
                 self.is_at(*to, address) && up && !there && !back
             };
@@ -71,13 +69,15 @@ impl Simulation {
             return;
         }
         let is_stalled =
-            |to: usize| self.links.is_stalled(from, to) || self.links.is_stalled(to, from);
+            |to: usize| self.network.is_stalled(from, to) || self.network.is_stalled(to, from);
         if target.is_some_and(is_stalled) {
             let at = self.now + RETRY_NS;
             return self.queue.push(at, Due::Opened { from, boot, dial });
         }
         let answers = |to: &usize| {
-            self.is_at(*to, address) && self.links.connects(from, *to) && !self.hosts[*to].is_silent
+            self.is_at(*to, address)
+                && self.network.connects(from, *to)
+                && !self.hosts[*to].is_silent
         };
         let failed = |is_refused| ProcessDue::DialFailed { dial, is_refused };
         let Some(to) = target.filter(answers) else {
@@ -90,7 +90,7 @@ impl Simulation {
         };
         if !self.hosts[to].is_up() {
             let back = (to, from);
-            let at = self.links.arrival(self.now, back, 0, &mut self.network);
+            let at = self.network.arrival(self.now, back, 0);
             return self.push_for(from, at, failed(true));
         }
         self.establish(from, to, pending);
@@ -277,9 +277,7 @@ impl Simulation {
         let path = state.hops(end);
         let bytes = segment.bytes();
         self.totals.bytes += bytes as u64;
-        let at = self
-            .links
-            .arrival_over(self.now, path, bytes, &mut self.network);
+        let at = self.network.arrival_over(self.now, path, bytes);
         let at = state.pipes[end].push(at, segment);
         self.queue.push(at, Due::Arrived { conn, end: 1 - end });
     }
@@ -290,7 +288,7 @@ impl Simulation {
         let path = state.hops(1 - end);
         let pipe = &mut state.pipes[1 - end];
         let has_arrived = pipe.segments.front().is_some_and(|(at, _)| *at <= self.now);
-        if !has_arrived || self.links.is_blocked(path) {
+        if !has_arrived || self.network.is_blocked(path) {
             return None;
         }
         let (_, segment) = pipe.segments.pop_front()?;

@@ -270,7 +270,7 @@ impl Simulation {
             let follows = |node| {
                 let other = Host::index_of(node);
                 let state = running(other).map(|it| (it.soft_state.term, it.soft_state.leader));
-                state == Some((term, Some(id))) && self.links.connects(index, other)
+                state == Some((term, Some(id))) && self.network.connects(index, other)
             };
             is_quorum(&leader.voters, follows).then_some((id, term))
         })

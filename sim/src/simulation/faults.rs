@@ -54,12 +54,12 @@ impl Simulation {
             Fault::Partition(groups) => self.partition(&groups, until),
             Fault::Network(links, change) => {
                 let pairs = self.pairs(&links);
-                self.links.change(Some(index), pairs, change);
+                self.network.change(Some(index), pairs, change);
                 self.release_throttled();
             }
             Fault::Calm(links) => {
                 let pairs = self.pairs(&links);
-                self.links.calm(pairs.as_ref());
+                self.network.calm(pairs.as_ref());
                 self.release_throttled();
             }
             Fault::Crash(who, crash) => {
@@ -80,7 +80,7 @@ impl Simulation {
             Fault::Reset(links) => self.reset(&self.each_pair(&links)),
             Fault::Stall(links) => {
                 for (from, to) in self.each_pair(&links) {
-                    self.links.stall(from, to, index);
+                    self.network.stall(from, to, index);
                 }
             }
             Fault::Pause(who) => {
@@ -117,7 +117,7 @@ impl Simulation {
         if let Some(disk_outcome) = options.disk_outcome {
             self.hosts[host]
                 .disk
-                .redo_crash(disk_outcome, &mut self.disks);
+                .redo_crash(disk_outcome, &mut self.disk_random);
             let condition = &mut self.hosts[host].condition;
             let is_another = matches!(disk_outcome, DiskOutcome::Rebuilt | DiskOutcome::Wiped);
             if is_another && *condition == Condition::Corrupt {
@@ -138,10 +138,10 @@ impl Simulation {
             .iter()
             .flat_map(|from| core.iter().map(|to| (*from, *to)));
         let links: BTreeSet<(usize, usize)> = links.collect();
-        self.links.calm(Some(&links));
+        self.network.calm(Some(&links));
         self.release_throttled();
         for (from, to) in links {
-            self.links.open(from, to);
+            self.network.open(from, to);
         }
         self.release_held();
         for host in &core {
@@ -205,7 +205,7 @@ impl Simulation {
                 self.unstall_disk(host);
             }
         }
-        self.links.end(fault);
+        self.network.end(fault);
         self.release_throttled();
         let scheduled = self.plan.faults.get(fault);
         if scheduled.is_some_and(|scheduled| matches!(scheduled.fault, Fault::Stall(_))) {
@@ -220,12 +220,12 @@ impl Simulation {
         self.trace.note(self.now, &"heal");
         self.checkers.core_goes_on.disturbed();
         self.end_hostile(None);
-        self.links.calm(None);
+        self.network.calm(None);
         self.release_throttled();
         for host in 0..self.hosts.len() {
             self.heal_host(host);
         }
-        self.links.open_all();
+        self.network.open_all();
         self.release_held();
         (0..self.hosts.len()).for_each(|host| self.on_restart(host));
         self.checkers.progress.core = self.core_of(0..self.hosts.len());
@@ -311,13 +311,13 @@ impl Simulation {
 
     fn cut(&mut self, links: &NetworkLinks, until: Option<usize>) {
         for (from, to) in self.each_pair(links) {
-            self.links.close(from, to, until);
+            self.network.close(from, to, until);
         }
     }
 
     fn open(&mut self, links: &NetworkLinks) {
         for (from, to) in self.each_pair(links) {
-            self.links.open(from, to);
+            self.network.open(from, to);
         }
         self.release_held();
     }
@@ -327,11 +327,11 @@ impl Simulation {
         let Some(groups) = self.partition_groups(groups) else {
             return;
         };
-        self.links.end_cuts();
+        self.network.end_cuts();
         for from in 0..self.hosts.len() {
             for to in 0..self.hosts.len() {
                 if groups[from].is_none() || groups[from] != groups[to] {
-                    self.links.close(from, to, until);
+                    self.network.close(from, to, until);
                 }
             }
         }

@@ -31,8 +31,9 @@ const BURST: u64 = 70;
 impl Simulation {
     /// Lets a random node write. Writes stop at the heal, so that the state can converge.
     pub(super) fn write_states(&mut self) {
-        let index = self.writers.index(self.hosts.len());
-        let (kind, key) = (self.writers.below(100), self.writers.below(KEYS));
+        let index = self.gossip_random.index(self.hosts.len());
+        let kind = self.gossip_random.below(100);
+        let key = self.gossip_random.below(KEYS);
         let host = &self.hosts[index];
         if !host.is_up() || host.paused || self.now >= self.plan.heal.unwrap_or(self.plan.end).ns()
         {
@@ -140,11 +141,11 @@ impl Simulation {
 
     /// Checks that a node that reaches both ends of a cut, and considers both alive, reports it.
     fn check_cuts(&mut self) {
-        let (nodes, links) = (self.hosts.len(), &self.links);
+        let (nodes, network) = (self.hosts.len(), &self.network);
         let runs = |host: usize| self.hosts[host].is_up() && !self.hosts[host].paused;
         let mut missed = Vec::new();
         for (one, other) in (0..nodes).flat_map(|one| (one + 1..nodes).map(move |it| (one, it))) {
-            if !(links.is_cut(one, other) && links.is_cut(other, one)) {
+            if !(network.is_cut(one, other) && network.is_cut(other, one)) {
                 continue;
             }
             for (third, host) in self.hosts.iter().enumerate() {
@@ -154,7 +155,7 @@ impl Simulation {
                 let reaches = |end: usize| {
                     let member = view.membership().member(Host::id_of(end));
                     let is_alive = member.is_some_and(|it| it.state == State::Alive);
-                    is_alive && runs(end) && links.connects(third, end)
+                    is_alive && runs(end) && network.connects(third, end)
                 };
                 let is_whole = *view.health().status() == PartitionStatus::Whole;
                 if is_whole && reaches(one) && reaches(other) {

@@ -149,7 +149,7 @@ impl Simulation {
     }
 
     pub(super) fn flip_bit(&mut self, index: usize) {
-        self.hosts[index].disk.flip_bit(&mut self.disks);
+        self.hosts[index].disk.flip_bit(&mut self.disk_random);
     }
 
     /// Handles an unreadable log. That is a violation unless a fault has flipped a bit in it.

@@ -148,7 +148,7 @@ impl Simulation {
         }
         let saved = process.host_state.save(at);
         process.saved = Some((at, saved.map_err(|error| error.to_string())?));
-        let takes = self.disks.within(0..=20_000_000);
+        let takes = self.disk_random.within(0..=20_000_000);
         self.push_for(index, self.now + takes, ProcessDue::HostStateSaved);
         Ok(())
     }

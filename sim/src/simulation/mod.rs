@@ -79,7 +79,7 @@ use crate::engine::{Due, ProcessDue, Queue, memory};
 use crate::host_state::StateFactory;
 use crate::margins::READERS_BEGIN;
 use crate::marks::Marks;
-use crate::network::{Conn, NetworkLinks};
+use crate::network::{Conn, Network};
 use crate::plan::{CrashPoint, Plan};
 use crate::record::{Record, Step, What};
 use crate::report::{Report, Totals};
@@ -121,13 +121,13 @@ pub(crate) struct Simulation {
     plan: Plan,
     hosts: Vec<Host>,
     conns: Vec<Option<Box<Conn>>>,
-    links: NetworkLinks,
-    network: Random,
-    disks: Random,
+    network: Network,
+    /// Draws sync times, torn writes and flipped bits.
+    disk_random: Random,
     clients: Clients,
     readers: Readers,
     /// Chooses which node writes which gossip key.
-    writers: Random,
+    gossip_random: Random,
     message_workload: MessageWorkload,
     /// Creates the replicated state machine of each host.
     state_factory: StateFactory,
@@ -213,15 +213,14 @@ impl Simulation {
             now: 0,
             queue,
             plan_events,
-            links: NetworkLinks::new(hosts.len(), plan.network),
+            network: Network::new(hosts.len(), plan.network, seed.stream(Stream::Network)),
             plan: plan.clone(),
             hosts,
             conns: Vec::new(),
-            network: seed.stream(Stream::Network),
-            disks: seed.stream(Stream::Disk),
+            disk_random: seed.stream(Stream::Disk),
             clients,
             readers,
-            writers: seed.part(WRITERS).stream(Stream::Workload),
+            gossip_random: seed.part(WRITERS).stream(Stream::Workload),
             message_workload: MessageWorkload::new(
                 seed.part(MESSAGE_WORKLOAD).stream(Stream::Workload),
             ),
@@ -256,7 +255,7 @@ impl Simulation {
         };
         for (links, change) in &plan.link_profiles {
             let pairs = simulation.pairs(links);
-            simulation.links.change(None, pairs, *change);
+            simulation.network.change(None, pairs, *change);
         }
         simulation
     }
@@ -430,12 +429,12 @@ impl Simulation {
     /// randomness differ here even if their traces are equal.
     fn last_draws(&mut self) -> u64 {
         let mut fold = StableHasher::default();
-        fold.write_u64(self.network.word());
-        fold.write_u64(self.disks.word());
+        fold.write_u64(self.network.random.word());
+        fold.write_u64(self.disk_random.word());
         fold.write_u64(self.queue.draw());
         fold.write_u64(self.clients.random.word());
         fold.write_u64(self.readers.random.word());
-        fold.write_u64(self.writers.word());
+        fold.write_u64(self.gossip_random.word());
         fold.write_u64(self.message_workload.random.word());
         fold.write_u64(self.services.random.word());
         fold.finish()

@@ -124,7 +124,7 @@ impl Simulation {
             });
             let holds = self.checkers.durable_state.holds(*node, commit);
             let may_lead = !witnesses.contains(node) && !self.checkers.drained.contains(node);
-            follows && self.links.connects(from, to) && holds && may_lead
+            follows && self.network.connects(from, to) && holds && may_lead
         };
         let voters = leader.voters.iter();
         voters.filter(could).collect()

@@ -40,7 +40,7 @@ impl Simulation {
         host.boot += 1;
         self.process_changes += 1;
         let boot = REBUILT_BOOT + self.now / 1_000_000;
-        host.disk.rebuild(boot, &mut self.disks);
+        host.disk.rebuild(boot, &mut self.disk_random);
         let is_first = host.boot == 1;
         let found = match host.disk.recover(if is_first { 0 } else { boot }) {
             Ok(found) => found,
@@ -174,7 +174,9 @@ impl Simulation {
             return;
         }
         let disk = self.plan.disk;
-        let nanos = self.disks.within(disk.sync_min.ns()..=disk.sync_max.ns());
+        let nanos = self
+            .disk_random
+            .within(disk.sync_min.ns()..=disk.sync_max.ns());
         let (host, now) = (&mut self.hosts[index], self.now);
         host.syncs += 1;
         let sync = host.syncs;
@@ -235,7 +237,7 @@ impl Simulation {
         let state = &mut self.hosts[host];
         state
             .disk
-            .crash(pending_crash.disk_outcome, &mut self.disks);
+            .crash(pending_crash.disk_outcome, &mut self.disk_random);
         state.paused = false;
         state.backlog.clear();
         state.waiting.clear();

@@ -35,14 +35,14 @@ impl Simulation {
             };
             record.machine_condition(self.now, host.id, condition);
         }
-        if self.links.changes() == self.recorded_changes {
+        if self.network.changes() == self.recorded_changes {
             return;
         }
-        self.recorded_changes = self.links.changes();
+        self.recorded_changes = self.network.changes();
         let nodes = self.hosts.len();
         for (pair, seen) in self.recorded_cuts.iter_mut().enumerate() {
             let (from, to) = (pair / nodes, pair % nodes);
-            let is_cut = self.links.is_cut(from, to);
+            let is_cut = self.network.is_cut(from, to);
             if std::mem::replace(seen, is_cut) != is_cut {
                 record.network_link(NetworkLink {
                     at_ns: self.now,
