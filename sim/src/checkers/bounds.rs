@@ -98,12 +98,8 @@ impl Checkers {
             extra(bound, &time_to_notice)
         } else {
             let slowest = slowed(most(time_to_notice), &drifts, None);
-            Extra(
-                configs
-                    .iter()
-                    .map(|it| (it.node, slowest - bound))
-                    .collect(),
-            )
+            let all = configs.iter().map(|it| (it.node, slowest - bound));
+            Extra(all.collect())
         };
         checkers.suspects_may_refute.less_ns =
             suspects_may_refute::TIMEOUT_NS.saturating_sub(least(probe));
@@ -136,19 +132,11 @@ impl Checkers {
             let bound = Span::from_ns(constant + extra);
             bounds.extend(from.filter(|_| extra > 0).map(|from| (name, from, bound)));
         };
-        add(
-            "progress",
-            plan.heal,
-            progress::BOUND_NS,
-            self.progress.extra_ns,
-        );
+        let extra = self.progress.extra_ns;
+        add("progress", plan.heal, progress::BOUND_NS, extra);
         let mend = last(|it| matches!(it, Fault::Mend(_)));
-        add(
-            "core_goes_on",
-            mend,
-            core_goes_on::BOUND_NS,
-            self.core_goes_on.extra_ns,
-        );
+        let extra = self.core_goes_on.extra_ns;
+        add("core_goes_on", mend, core_goes_on::BOUND_NS, extra);
         let crash = last(|it| matches!(it, Fault::Crash(_, how) if how.restart.is_none()));
         // The heal restarts crashed nodes, so a later end would not help.
         let crash = crash.filter(|_| plan.heal.is_none());

@@ -58,8 +58,7 @@ impl Checker {
                 self.bulk
             )?;
             if class == 0 {
-                let number = header[8..].iter().rev();
-                let number = number.fold(0, |all, byte| (all << 8) | u64::from(*byte));
+                let number = header.last_chunk().map_or(0, |it| u64::from_le_bytes(*it));
                 self.bulk = 0;
                 if number >= waiting {
                     self.waiting = None;

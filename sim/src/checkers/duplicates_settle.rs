@@ -27,15 +27,12 @@ pub struct Checker {
 impl Checker {
     /// A node was told that a connection is up.
     pub fn up(&mut self, node: NodeId, link: LinkId, peer: Peer, rank: Rank) {
-        let is_spare = false;
-        self.of(node).insert(
-            link,
-            Connection {
-                peer,
-                rank,
-                is_spare,
-            },
-        );
+        let connection = Connection {
+            peer,
+            rank,
+            is_spare: false,
+        };
+        self.of(node).insert(link, connection);
     }
 
     /// A peer dialled a node through a relay. It has lost its other connections to the node, or

@@ -28,10 +28,8 @@ impl Checker {
     /// # Errors
     /// Another node's lease on it has not expired.
     pub fn granted(&self, now: u64, role: &RoleName, to: Peer, beliefs: &[Belief]) -> Verdict {
-        if self
-            .jumped
-            .is_some_and(|at| now.saturating_sub(at) < JUMP_NS)
-        {
+        let is_recent = |at| now.saturating_sub(at) < JUMP_NS;
+        if self.jumped.is_some_and(is_recent) {
             return Ok(());
         }
         let acts = |belief: &&Belief| belief.0 != to && belief.1.is_some_and(|end| belief.2 < end);

@@ -42,51 +42,6 @@ impl Checker {
             since / 1_000_000
         )
     }
-
-    /// Checks the member list of `by`, which has `all` entries.
-    ///
-    /// # Errors
-    /// An honest node is not live or is misdescribed, or the list has too many invented members.
-    pub fn check_members(
-        &self,
-        by: Peer,
-        is_live: impl Fn(Peer) -> bool,
-        honest: &[Peer],
-        all: usize,
-    ) -> Verdict {
-        if let Some(missing) = honest.iter().find(|peer| !is_live(**peer)) {
-            return Err(format!(
-                "{by} holds {missing} gone, or is wrong about its being a witness"
-            ));
-        }
-        must!(
-            all <= honest.len() + INVENTED_MAX,
-            "{by} knows {all} members"
-        )
-    }
-
-    /// Checks a node's current voters.
-    ///
-    /// # Errors
-    /// They differ from the initial voters.
-    pub fn check_voters(&self, by: Peer, voters: &Voters, initial: &BTreeSet<NodeId>) -> Verdict {
-        must!(
-            voters.iter().eq(initial.iter().copied()),
-            "{by} goes by the voters {:?}",
-            voters.iter().collect::<BTreeSet<_>>()
-        )
-    }
-
-    /// `hostile` is the holder of the clients' role as `by` sees it, if that holder is hostile.
-    ///
-    /// # Errors
-    /// A hostile peer holds the role.
-    pub fn check_primary(&self, by: Peer, hostile: Option<Peer>) -> Verdict {
-        match hostile {
-            None => Ok(()),
-            Some(holder) => Err(format!("{by} takes the hostile {holder} for the primary")),
-        }
-    }
 }
 
 /// `by` sees these holders of session buckets, in a cluster of `nodes` real nodes.
@@ -119,6 +74,50 @@ pub fn holds(node: Peer, bytes: u64) -> Verdict {
     must!(bytes <= HELD_BYTES_MAX, "{node} holds {} MiB", bytes >> 20)
 }
 
+/// Checks the member list of `by`, which has `all` entries.
+///
+/// # Errors
+/// An honest node is not live or is misdescribed, or the list has too many invented members.
+pub fn check_members(
+    by: Peer,
+    is_live: impl Fn(Peer) -> bool,
+    honest: &[Peer],
+    all: usize,
+) -> Verdict {
+    if let Some(missing) = honest.iter().find(|peer| !is_live(**peer)) {
+        return Err(format!(
+            "{by} holds {missing} gone, or is wrong about its being a witness"
+        ));
+    }
+    must!(
+        all <= honest.len() + INVENTED_MAX,
+        "{by} knows {all} members"
+    )
+}
+
+/// Checks a node's current voters.
+///
+/// # Errors
+/// They differ from the initial voters.
+pub fn check_voters(by: Peer, voters: &Voters, initial: &BTreeSet<NodeId>) -> Verdict {
+    must!(
+        voters.iter().eq(initial.iter().copied()),
+        "{by} goes by the voters {:?}",
+        voters.iter().collect::<BTreeSet<_>>()
+    )
+}
+
+/// `hostile` is the holder of the clients' role as `by` sees it, if that holder is hostile.
+///
+/// # Errors
+/// A hostile peer holds the role.
+pub fn check_primary(by: Peer, hostile: Option<Peer>) -> Verdict {
+    match hostile {
+        None => Ok(()),
+        Some(holder) => Err(format!("{by} takes the hostile {holder} for the primary")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,24 +134,16 @@ mod tests {
         checker.decided(5);
         assert_eq!(checker.check(5 + GAP_NS), Ok(()));
         assert!(checker.check(6 + GAP_NS).is_err());
-        let check_members = |live: &[Peer], all| {
-            checker.check_members(one, |it| live.contains(&it), &[one, two], all)
-        };
-        assert_eq!(
-            check_members(&[one, two, peer(9)], 2 + INVENTED_MAX),
-            Ok(())
-        );
-        assert!(check_members(&[one, two], 3 + INVENTED_MAX).is_err());
-        assert!(check_members(&[one], 2).is_err());
+        let members =
+            |live: &[Peer], all| check_members(one, |it| live.contains(&it), &[one, two], all);
+        assert_eq!(members(&[one, two, peer(9)], 2 + INVENTED_MAX), Ok(()));
+        assert!(members(&[one, two], 3 + INVENTED_MAX).is_err());
+        assert!(members(&[one], 2).is_err());
         let initial = BTreeSet::from([NodeId(1), NodeId(2)]);
         let voters = Voters::of(initial.clone());
-        assert_eq!(checker.check_voters(one, &voters, &initial), Ok(()));
-        assert!(
-            checker
-                .check_voters(one, &Voters::of([NodeId(1)].into()), &initial)
-                .is_err()
-        );
-        assert!(checker.check_primary(one, Some(two)).is_err());
+        assert_eq!(check_voters(one, &voters, &initial), Ok(()));
+        assert!(check_voters(one, &Voters::of([NodeId(1)].into()), &initial).is_err());
+        assert!(check_primary(one, Some(two)).is_err());
         assert!(check_holders(one, [one, two].into_iter(), 2).is_ok());
         assert!(check_holders(one, [one, peer(3)].into_iter(), 2).is_err());
         assert!(advised(one.node, Strategy::LogBacked, Advice::GoOn).is_ok());

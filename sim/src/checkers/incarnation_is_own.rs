@@ -26,17 +26,6 @@ impl Checker {
         Ok(())
     }
 
-    /// A node that had the incarnation `before` refutes a suspicion with `incarnation`.
-    ///
-    /// # Errors
-    /// The new incarnation is no higher, so peers will ignore the refutation.
-    pub fn refutes(&self, node: NodeId, before: Incarnation, incarnation: Incarnation) -> Verdict {
-        must!(
-            incarnation > before,
-            "{node} refutes with incarnation {incarnation}, which it had already"
-        )
-    }
-
     /// Another node believes that `member` has this incarnation.
     ///
     /// # Errors
@@ -49,6 +38,17 @@ impl Checker {
     }
 }
 
+/// A node that had the incarnation `before` refutes a suspicion with `incarnation`.
+///
+/// # Errors
+/// The new incarnation is no higher, so peers will ignore the refutation.
+pub fn refutes(node: NodeId, before: Incarnation, incarnation: Incarnation) -> Verdict {
+    must!(
+        incarnation > before,
+        "{node} refutes with incarnation {incarnation}, which it had already"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -59,8 +59,8 @@ mod tests {
         let two = one.above(one);
         assert_eq!(checker.has(it, one), Ok(()));
         assert!(checker.believed(NodeId(2), it, two).is_err());
-        assert!(checker.refutes(it, one, one).is_err());
-        assert_eq!(checker.refutes(it, one, two), Ok(()));
+        assert!(refutes(it, one, one).is_err());
+        assert_eq!(refutes(it, one, two), Ok(()));
         assert_eq!(checker.has(it, two), Ok(()));
         assert_eq!(checker.believed(NodeId(2), it, two), Ok(()));
         assert_eq!(checker.believed(NodeId(2), it, one), Ok(()));

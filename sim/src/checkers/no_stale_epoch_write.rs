@@ -163,10 +163,8 @@ impl Checker {
         if state.applied() != self.applied {
             return Ok(());
         }
-        let roles = state
-            .roles()
-            .iter()
-            .map(|(name, role)| (name, (role.epoch, role.holder)));
+        let roles = state.roles().iter();
+        let roles = roles.map(|(name, role)| (name, (role.epoch, role.holder)));
         must!(
             roles.eq(self.roles.iter().map(|(name, role)| (name, *role))),
             "{node} holds other roles at {} than the log says",
@@ -213,17 +211,17 @@ impl Checker {
             "{client} was told that {request} was refused at {index}; it had taken effect"
         )
     }
+}
 
-    /// A client was told that its attempt under `epoch` is stale, since `current` is in force.
-    ///
-    /// # Errors
-    /// The epoch is in force, so the refusal belongs to another attempt.
-    pub fn refused(client: ClientId, epoch: Epoch, current: Epoch, is_held: bool) -> Verdict {
-        must!(
-            epoch != current || !is_held,
-            "{client} wrote under {epoch} and was told that this epoch is stale; it is in force"
-        )
-    }
+/// A client was told that its attempt under `epoch` is stale, since `current` is in force.
+///
+/// # Errors
+/// The epoch is in force, so the refusal belongs to another attempt.
+pub fn refused(client: ClientId, epoch: Epoch, current: Epoch, is_held: bool) -> Verdict {
+    must!(
+        epoch != current || !is_held,
+        "{client} wrote under {epoch} and was told that this epoch is stale; it is in force"
+    )
 }
 
 #[cfg(test)]
@@ -293,7 +291,7 @@ mod tests {
         state.skip(LogIndex(8));
         twin.apply(LogIndex(8), Some(&write(4, 4)));
         assert!(twin.compare(NodeId(1), &state).is_err());
-        let refused = |epoch, held| Checker::refused(ClientId(1), Epoch(epoch), Epoch(4), held);
+        let refused = |epoch, held| super::refused(ClientId(1), Epoch(epoch), Epoch(4), held);
         assert_eq!((refused(1, true), refused(4, false)), (Ok(()), Ok(())));
         assert!(refused(4, true).is_err());
     }

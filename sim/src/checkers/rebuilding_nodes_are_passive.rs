@@ -31,13 +31,9 @@ impl Checker {
             self.losses.remove(&node);
             return;
         };
-        let fresh = Loss {
-            client,
-            demoted_at: None,
-        };
-        let known = self.losses.entry(node).or_insert(fresh);
-        if known.client != client {
-            *known = fresh;
+        if self.losses.get(&node).is_none_or(|it| it.client != client) {
+            let demoted_at = None;
+            self.losses.insert(node, Loss { client, demoted_at });
         }
     }
 

@@ -28,12 +28,9 @@ impl Checker {
 
     /// A relay answers.
     pub fn answered(&mut self, relay: NodeId, requester: NodeId, probe: u64) {
-        if self
-            .open
-            .get(&(relay, requester))
-            .is_some_and(|(open, _)| *open == probe)
-        {
-            self.open.remove(&(relay, requester));
+        let pair = (relay, requester);
+        if self.open.get(&pair).is_some_and(|(open, _)| *open == probe) {
+            self.open.remove(&pair);
         }
     }
 

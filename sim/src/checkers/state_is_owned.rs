@@ -32,12 +32,9 @@ impl Checker {
     /// The owner had another state at that version before.
     pub fn wrote(&mut self, now: u64, own: &NodeState) -> Verdict {
         let (owner, version, state) = (own.owner, own.version, digest(own));
+        let (first, _) = *self.written.entry((owner, version)).or_insert((state, now));
         must!(
-            self.written
-                .entry((owner, version))
-                .or_insert((state, now))
-                .0
-                == state,
+            first == state,
             "{owner} wrote twice under version {version}"
         )
     }

@@ -58,27 +58,27 @@ impl Checker {
             .get(&transfer)
             .is_some_and(|(commits, _)| *commits)
     }
+}
 
-    /// Checks the total at the end of a run: all balances, plus the prepared amounts of committed
-    /// transfers.
-    ///
-    /// # Errors
-    /// The total is not 0, its initial value.
-    pub fn sum(sum: i64) -> Verdict {
-        must!(sum == 0, "{sum} is on all accounts together, and it was 0")
-    }
+/// Checks the total at the end of a run: all balances, plus the prepared amounts of committed
+/// transfers.
+///
+/// # Errors
+/// The total is not 0, its initial value.
+pub fn sum(sum: i64) -> Verdict {
+    must!(sum == 0, "{sum} is on all accounts together, and it was 0")
+}
 
-    /// A participant has been in doubt for `for_ns` while the cluster had a quorum.
-    ///
-    /// # Errors
-    /// That is too long.
-    pub fn in_doubt(transfer: u64, node: NodeId, for_ns: u64) -> Verdict {
-        must!(
-            for_ns <= DOUBT_MAX_NS,
-            "{node} has been in doubt about transfer {transfer} for {} ms",
-            for_ns / 1_000_000
-        )
-    }
+/// A participant has been in doubt for `for_ns` while the cluster had a quorum.
+///
+/// # Errors
+/// That is too long.
+pub fn in_doubt(transfer: u64, node: NodeId, for_ns: u64) -> Verdict {
+    must!(
+        for_ns <= DOUBT_MAX_NS,
+        "{node} has been in doubt about transfer {transfer} for {} ms",
+        for_ns / 1_000_000
+    )
 }
 
 #[cfg(test)]
@@ -99,9 +99,9 @@ mod tests {
 
     #[test]
     fn lost_money_and_long_in_doubt_periods_are_rejected() {
-        assert_eq!(Checker::sum(0), Ok(()));
-        assert!(Checker::sum(-5).is_err());
-        assert_eq!(Checker::in_doubt(1, NodeId(1), DOUBT_MAX_NS), Ok(()));
-        assert!(Checker::in_doubt(1, NodeId(1), DOUBT_MAX_NS + 1).is_err());
+        assert_eq!(sum(0), Ok(()));
+        assert!(sum(-5).is_err());
+        assert_eq!(in_doubt(1, NodeId(1), DOUBT_MAX_NS), Ok(()));
+        assert!(in_doubt(1, NodeId(1), DOUBT_MAX_NS + 1).is_err());
     }
 }

@@ -48,12 +48,9 @@ impl Checker {
             }
         }
         for member in &view.joined {
-            if reported
-                .members
-                .insert(member.node, member.peer())
-                .is_some()
-            {
-                return odd(format!("{} joined and was a member already", member.peer()));
+            let peer = member.peer();
+            if reported.members.insert(member.node, peer).is_some() {
+                return odd(format!("{peer} joined and was a member already"));
             }
         }
         if reported.members.len() as u64 != view.size {

@@ -21,14 +21,6 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Automatic placement has granted a role.
-    ///
-    /// # Errors
-    /// The holder is a witness.
-    pub fn placed(&self, role: &RoleName, holder: Peer, is_witness: bool) -> Verdict {
-        must!(!is_witness, "{role} is placed on {holder}, a witness")
-    }
-
     /// `targets` are the nodes that could take over from a witness; empty if it does not lead.
     ///
     /// # Errors
@@ -51,6 +43,14 @@ impl Checker {
     }
 }
 
+/// Automatic placement has granted a role.
+///
+/// # Errors
+/// The holder is a witness.
+pub fn placed(role: &RoleName, holder: Peer, is_witness: bool) -> Verdict {
+    must!(!is_witness, "{role} is placed on {holder}, a witness")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -69,7 +69,7 @@ mod tests {
         assert!(checker.check(BOUND_NS + 1, witness, &[target]).is_err());
         let (role, node) = (RoleName::new("archive").unwrap(), witness);
         let holder = Peer { node, boot: 1 };
-        assert_eq!(checker.placed(&role, holder, false), Ok(()));
-        assert!(checker.placed(&role, holder, true).is_err());
+        assert_eq!(placed(&role, holder, false), Ok(()));
+        assert!(placed(&role, holder, true).is_err());
     }
 }

@@ -13,7 +13,6 @@ use quorate_core::seed::Random;
 
 use super::host::name;
 use super::{PRIMARY, Simulation};
-use crate::checkers::no_stale_epoch_write::Checker as Fencing;
 use crate::engine::Due;
 use crate::margins::CLIENTS_MARGIN;
 use crate::marks::Mark;
@@ -311,8 +310,7 @@ impl Simulation {
 
     fn on_stale(&mut self, asked: Asked, current: Epoch, is_held: bool) {
         if let Some(epoch) = asked.epoch {
-            let verdict = Fencing::refused(asked.id, epoch, current, is_held);
-            self.verify("no_stale_epoch_write", verdict);
+            verify!(self: no_stale_epoch_write::refused(asked.id, epoch, current, is_held));
         }
         self.totals.stale_refused += 1;
         self.marks.hit(Mark::StaleEpochRefused);

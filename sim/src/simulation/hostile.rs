@@ -345,16 +345,16 @@ impl Simulation {
                     it.state.is_live() && it.peer() == peer && is_as_configured
                 })
             };
-            let checker = &self.checkers.hostile_peer;
-            let stays = checker.check_members(me, is_live, &truth, members.members().count());
-            let votes = checker.check_voters(me, view.raft().voters(), &initial);
-            let role = view.control().state().role(&self.primary);
-            let holder = role.and_then(|role| role.holder);
-            let holds =
-                checker.check_primary(me, holder.filter(|it| self.is_ever_hostile(it.node)));
-            let holders = view.control().state().buckets().holders().keys().copied();
-            let exist = hostile_peer::check_holders(me, holders, self.hosts.len() as u64);
-            verdict = verdict.and(stays).and(votes).and(holds).and(exist);
+            let (all, state) = (members.members().count(), view.control().state());
+            let voters = view.raft().voters();
+            let holder = state.role(&self.primary).and_then(|role| role.holder);
+            let hostile_holder = holder.filter(|it| self.is_ever_hostile(it.node));
+            let holders = state.buckets().holders().keys().copied();
+            verdict = verdict
+                .and(hostile_peer::check_members(me, is_live, &truth, all))
+                .and(hostile_peer::check_voters(me, voters, &initial))
+                .and(hostile_peer::check_primary(me, hostile_holder))
+                .and(hostile_peer::check_holders(me, holders, self.plan.nodes));
             if self.now.is_multiple_of(MEMORY_CHECK_NS) {
                 verdict = verdict.and(hostile_peer::holds(me, self.held_by(index)));
             }

@@ -292,7 +292,7 @@ impl Simulation {
                 }
                 if !self.checkers.roles_stay.is_asked(role) {
                     let is_witness = self.witnesses().contains(&holder.node);
-                    verify!(self: witnesses_transfer_leadership.placed(role, holder, is_witness));
+                    verify!(self: witnesses_transfer_leadership::placed(role, holder, is_witness));
                 }
                 if is_settled && index.0 > 3 {
                     self.marks.hit(Mark::RoleMoved);

@@ -28,7 +28,6 @@ use super::clients::pause;
 use super::host::Host;
 use super::host_mutants::HostFault;
 use super::{NEVER, Simulation};
-use crate::checkers::transfers_agree::Checker as Transfers;
 use crate::engine::{Due, ProcessDue, Queue};
 use crate::margins::{SESSIONS_BEGIN, TRANSACTIONS_MARGIN};
 use crate::marks::Mark;
@@ -534,8 +533,7 @@ impl Simulation {
             let started = process.clock.when(Time::ZERO);
             let since = oldest.since.max(heal).max(started);
             let in_doubt = self.now.saturating_sub(since);
-            let verdict = Transfers::in_doubt(oldest.transfer, host.id, in_doubt);
-            self.verify("transfers_agree", verdict);
+            verify!(self: transfers_agree::in_doubt(oldest.transfer, host.id, in_doubt));
         }
     }
 
@@ -550,7 +548,7 @@ impl Simulation {
                 it.balance + due.map(|it| it.amount).sum::<i64>()
             })
             .sum();
-        self.verify("transfers_agree", Transfers::sum(sum));
+        verify!(self: transfers_agree::sum(sum));
     }
 
     /// A prepared honest transaction, preferably one at `host`; otherwise an invented id.

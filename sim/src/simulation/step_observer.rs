@@ -237,7 +237,7 @@ impl Simulation {
             Notice::Member(event) => self.observe_member_event(index, event),
             Notice::Membership(membership::Notice::Refuting { incarnation, .. }) => {
                 self.marks.hit(Mark::Refutation);
-                verify!(self: incarnation_is_own.refutes(id, before.incarnation, *incarnation));
+                verify!(self: incarnation_is_own::refutes(id, before.incarnation, *incarnation));
                 self.observe_belief(index, id);
             }
             Notice::View(view) => {
