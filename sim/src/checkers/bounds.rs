@@ -212,7 +212,7 @@ fn grown(time: u64, over: u64, under: u64) -> u64 {
     u64::try_from(grown).unwrap_or(u64::MAX)
 }
 
-pub(super) fn ns(time: Duration) -> u64 {
+pub(crate) fn ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 

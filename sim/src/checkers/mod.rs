@@ -26,7 +26,7 @@ pub mod arrives_once;
 pub mod backlog_bounded;
 pub mod beliefs_rise;
 pub mod bootstrap_is_agreed;
-mod bounds;
+pub(crate) mod bounds;
 pub mod changes_wait;
 pub mod commit_is_earned;
 pub mod committed_is_durable;

@@ -12,13 +12,10 @@ impl Simulation {
     /// Handles a segment for a process that vanished with its machine. Once the host runs again, it
     /// answers with a close, like a TCP reset.
     pub(super) fn reset_abandoned(&mut self, conn: usize, end: usize) {
-        let Some(state) = self.conns[conn]
-            .as_mut()
-            .filter(|it| it.ends[end].is_abandoned)
-        else {
-            return;
-        };
-        if self.hosts[state.ends[end].host].process.is_some() {
+        if let Some(state) = &mut self.conns[conn]
+            && state.ends[end].is_abandoned
+            && self.hosts[state.ends[end].host].process.is_some()
+        {
             state.ends[end].is_abandoned = false;
             self.send_segment(conn, end, Segment::Close);
         }

@@ -1,7 +1,5 @@
 //! Simulated TCP connections: dialling, moving bytes, closing.
 
-use std::time::Duration;
-
 use quorate_core::id::LinkId;
 use quorate_core::node::Event;
 use quorate_core::transport::{
@@ -12,6 +10,7 @@ use quorate_core::wire::{self, Message};
 use super::host::{PendingDial, host_at};
 use super::traffic::MESSAGE_BYTES;
 use super::{NEVER, Simulation, slot};
+use crate::checkers::bounds::ns;
 use crate::engine::{Due, ProcessDue};
 use crate::marks::Mark;
 use crate::network::{Conn, End, Pipe, Segment, hops};
@@ -25,10 +24,6 @@ const SOCKET_BYTES: usize = 256 * 1024;
 /// The memory of a segment up to this size is used again.
 const SPARE_SEGMENT_BYTES: usize = 512;
 
-fn nanos(time: Duration) -> u64 {
-    time.as_secs() * 1_000_000_000 + u64::from(time.subsec_nanos())
-}
-
 impl Simulation {
     /// Dials an address, directly or through a relay.
     pub(super) fn dial(&mut self, from: usize, pending: PendingDial) {
@@ -38,7 +33,7 @@ impl Simulation {
         let path = hops(from, relay.map(|(relay, _)| relay), to.unwrap_or(from));
         let at = self.network.arrival_over(self.now, path, 0);
         if let Some(process) = &mut self.hosts[from].process {
-            let until = self.now + nanos(CONNECT_TIMEOUT);
+            let until = self.now + ns(CONNECT_TIMEOUT);
             process.dials.push((pending, until));
             let dial = process.dials.len() - 1;
             self.queue.push(at, Due::Opened { from, boot, dial });
@@ -53,16 +48,18 @@ impl Simulation {
         };
         let (pending, until) = process.dials[dial];
         let PendingDial { address, relay, .. } = pending;
-        let target = host_at(address).filter(|target| *target < self.hosts.len());
+        let target = host_at(address).filter(|to| *to < self.hosts.len());
+        // The host may have moved to another address.
+        let listener = target.filter(|to| self.hosts[*to].config.address == address);
         if let Some((relay, _)) = relay {
             // If the relay cannot connect, the dialling node gets no event.
             let is_open = |to: &usize| {
                 let there = self.network.is_blocked(hops(from, Some(relay), *to));
                 let back = self.network.is_blocked(hops(*to, Some(relay), from));
                 let up = [relay, *to].iter().all(|host| self.hosts[*host].is_up());
-                self.is_at(*to, address) && up && !there && !back
+                up && !there && !back
             };
-            if let Some(to) = target.filter(is_open) {
+            if let Some(to) = listener.filter(is_open) {
                 self.marks.hit(Mark::RelayedConnection);
                 self.establish(from, to, pending);
             }
@@ -74,14 +71,10 @@ impl Simulation {
             let at = self.now + RETRY_NS;
             return self.queue.push(at, Due::Opened { from, boot, dial });
         }
-        let answers = |to: &usize| {
-            self.is_at(*to, address)
-                && self.network.connects(from, *to)
-                && !self.hosts[*to].is_silent
-        };
+        let answers = |to: &usize| self.network.connects(from, *to) && !self.hosts[*to].is_silent;
         let failed = |is_refused| ProcessDue::DialFailed { dial, is_refused };
-        let Some(to) = target.filter(answers) else {
-            let again = self.now + nanos(CONNECT_INTERVAL);
+        let Some(to) = listener.filter(answers) else {
+            let again = self.now + ns(CONNECT_INTERVAL);
             if again < until {
                 return self.queue.push(again, Due::Opened { from, boot, dial });
             }

@@ -92,7 +92,7 @@ impl Simulation {
             let since = tracker.expectation.since.ns();
             if !tracker.begun && since <= now {
                 tracker.begun = true;
-                let leader = self.resolve(Who::Role(RaftRole::Leader));
+                let leader = self.leader();
                 let paused = leader.map(|it| &self.hosts[it]).filter(|it| it.paused);
                 let leader = self.quorum_leader().map(|(leader, _)| leader);
                 tracker.leader = leader.or(paused.map(|it| it.id));
@@ -145,21 +145,12 @@ impl Simulation {
                 let found = format!("{}, from {} on", format_ms(gap), format_ms(from));
                 evaluation(compare.holds(Span::from_ns(gap), *span), found)
             }
-            Claim::Leader(wanted) => {
-                let leading = self.quorum_leader();
-                let of = wanted.and_then(|who| self.id_of(tracker, who));
-                let holds = leading.is_some_and(|(it, _)| wanted.is_none() || of == Some(it));
-                evaluation(holds, describe_leader(leading))
+            Claim::Leader(None) => self.check_leader(|it| it.is_some()),
+            Claim::Leader(Some(who)) => {
+                self.check_leader(|it| it.is_some() && it == self.id_of(tracker, *who))
             }
-            Claim::NoLeader => evaluation(
-                self.quorum_leader().is_none(),
-                describe_leader(self.quorum_leader()),
-            ),
-            Claim::NewLeader => {
-                let leading = self.quorum_leader();
-                let is_new = leading.is_some_and(|(it, _)| Some(it) != tracker.leader);
-                evaluation(is_new, describe_leader(leading))
-            }
+            Claim::NoLeader => self.check_leader(|it| it.is_none()),
+            Claim::NewLeader => self.check_leader(|it| it.is_some() && it != tracker.leader),
             Claim::SameLeader => {
                 let Some(leader) = tracker.leader else {
                     return Err("nobody led before".to_string());
@@ -170,8 +161,7 @@ impl Simulation {
                     return Err(format!("{other} came to lead at {}", format_ms(*at)));
                 }
                 let is_last = now >= tracker.expectation.deadline().ns();
-                let leads = self.quorum_leader().is_some_and(|(it, _)| it == leader);
-                evaluation(leads || !is_last, describe_leader(self.quorum_leader()))
+                self.check_leader(|it| it == Some(leader) || !is_last)
             }
             Claim::Belief(belief, _, by) => self.check_belief(tracker, *belief, *by),
             Claim::Never(belief, of) => {
@@ -207,6 +197,16 @@ impl Simulation {
                 evaluation(holds, is.name().to_string())
             }
         }
+    }
+
+    /// Checks a claim about the leader that a majority follows.
+    fn check_leader(&self, holds: impl Fn(Option<NodeId>) -> bool) -> Evaluation {
+        let leading = self.quorum_leader();
+        let found = match leading {
+            Some((leader, term)) => format!("{leader} leads term {term}"),
+            None => "nobody leads with a majority behind it".to_string(),
+        };
+        evaluation(holds(leading.map(|(leader, _)| leader)), found)
     }
 
     /// Checks the results of all commands that the plan issued at `asked_at`.
@@ -257,13 +257,7 @@ impl Simulation {
 
     /// The leader that a majority of the voters follows, and its term.
     fn quorum_leader(&self) -> Option<(NodeId, Term)> {
-        let running = |index: usize| {
-            self.hosts
-                .get(index)
-                .filter(|it| !it.paused)?
-                .process
-                .as_ref()
-        };
+        let running = |index: usize| self.hosts.get(index)?.running();
         (0..self.hosts.len()).find_map(|index| {
             let leader = running(index).filter(|it| it.soft_state.role == Role::Leader)?;
             let (id, term) = (Host::id_of(index), leader.soft_state.term);
@@ -289,7 +283,7 @@ impl Simulation {
         };
         let (mut agree, mut differ) = (Vec::new(), Vec::new());
         for (index, host) in self.hosts.iter().enumerate() {
-            let Some(view) = host.view().filter(|_| host.is_up() && !host.paused) else {
+            let Some(view) = host.view().filter(|_| host.is_active()) else {
                 continue;
             };
             if index == of || only.is_some_and(|only| only != index) {
@@ -317,20 +311,18 @@ impl Simulation {
     }
 
     fn check_converged(&self) -> Evaluation {
-        let views = || self.hosts.iter().filter_map(Host::view);
-        let truth: BTreeSet<Peer> = views().map(|view| view.me()).collect();
+        let truth: BTreeSet<Peer> = self.views().map(|view| view.me()).collect();
         if truth.is_empty() {
             return Err("no node runs".into());
         }
-        for view in views() {
+        for view in self.views() {
             let members = view.membership().members();
             let alive = members.filter(|member| member.state == State::Alive);
             let alive: BTreeSet<Peer> = alive.map(|member| member.peer()).collect();
             if let Some(differs) = alive.symmetric_difference(&truth).next() {
-                let holds = if alive.contains(differs) {
-                    "holds"
-                } else {
-                    "does not hold"
+                let holds = match alive.contains(differs) {
+                    true => "holds",
+                    false => "does not hold",
                 };
                 return Err(format!("{} {holds} {differs} alive", view.me()));
             }
@@ -345,9 +337,7 @@ impl Simulation {
             return Err(format!("{} does not run", self.hosts[from].id));
         };
         let mut links = view.health().links();
-        let relay = links
-            .find(|link| link.node == to)
-            .and_then(|link| link.relay);
+        let relay = links.find(|it| it.node == to).and_then(|it| it.relay);
         let holds = match wanted {
             RouteKind::Direct => relay.is_none() && view.link(to).is_some(),
             RouteKind::Relayed => relay.is_some(),
@@ -397,13 +387,6 @@ fn next_evaluation_of(tracker: &Tracker, now: u64) -> u64 {
 
 fn evaluation(holds: bool, found: String) -> Evaluation {
     if holds { Ok(found) } else { Err(found) }
-}
-
-fn describe_leader(leading: Option<(NodeId, Term)>) -> String {
-    match leading {
-        Some((leader, term)) => format!("{leader} leads term {term}"),
-        None => "nobody leads with a majority behind it".to_string(),
-    }
 }
 
 /// Formats a time, truncated to milliseconds.

@@ -28,9 +28,7 @@ impl Simulation {
     }
 
     fn on_fault(&mut self, index: usize) {
-        let Some(scheduled) = self.plan.faults.get(index) else {
-            return;
-        };
+        let scheduled = &self.plan.faults[index];
         let (fault, lasts) = (scheduled.fault.clone(), scheduled.lasts);
         self.had_fault = true;
         if !fault.is_benign() {
@@ -49,8 +47,12 @@ impl Simulation {
         // A timed fault tags the links that it cuts, so that its end can reopen them.
         let until = lasts.map(|_| index);
         match fault {
-            Fault::Cut(links) => self.cut(&links, until),
-            Fault::Heal(links) => self.open(&links),
+            Fault::Cut(links) => {
+                for (from, to) in self.each_pair(&links) {
+                    self.network.close(from, to, until);
+                }
+            }
+            Fault::Heal(links) => self.open(self.each_pair(&links)),
             Fault::Partition(groups) => self.partition(&groups, until),
             Fault::Network(links, change) => {
                 let pairs = self.pairs(&links);
@@ -111,20 +113,18 @@ impl Simulation {
 
     /// Restarts a crashed process, optionally with a different disk, build or address.
     fn restart(&mut self, host: usize, options: RestartOptions) {
-        if self.hosts[host].process.is_some() {
+        let state = &mut self.hosts[host];
+        if state.process.is_some() {
             return;
         }
-        if let Some(disk_outcome) = options.disk_outcome {
-            self.hosts[host]
-                .disk
-                .redo_crash(disk_outcome, &mut self.disk_random);
-            let condition = &mut self.hosts[host].condition;
-            let is_another = matches!(disk_outcome, DiskOutcome::Rebuilt | DiskOutcome::Wiped);
-            if is_another && *condition == Condition::Corrupt {
-                *condition = Condition::Ready;
+        if let Some(outcome) = options.disk_outcome {
+            state.disk.redo_crash(outcome, &mut self.disk_random);
+            let is_another = matches!(outcome, DiskOutcome::Rebuilt | DiskOutcome::Wiped);
+            if is_another && state.condition == Condition::Corrupt {
+                state.condition = Condition::Ready;
             }
         }
-        self.hosts[host].is_older = options.older;
+        state.is_older = options.older;
         if options.moved {
             self.move_host(host);
         }
@@ -134,19 +134,12 @@ impl Simulation {
     /// Heals these hosts and the links between them. Faults elsewhere stay.
     fn heal_core(&mut self, core: &[Who]) {
         let core: BTreeSet<usize> = core.iter().filter_map(|who| self.resolve(*who)).collect();
-        let links = core
-            .iter()
-            .flat_map(|from| core.iter().map(|to| (*from, *to)));
-        let links: BTreeSet<(usize, usize)> = links.collect();
+        let to_all = |from: usize| core.iter().map(move |to| (from, *to));
+        let links = core.iter().copied().flat_map(to_all).collect();
         self.network.calm(Some(&links));
         self.release_throttled();
-        for (from, to) in links {
-            self.network.open(from, to);
-        }
-        self.release_held();
-        for host in &core {
-            self.heal_host(*host);
-        }
+        self.open(links);
+        core.iter().for_each(|host| self.heal_host(*host));
         core.iter().for_each(|host| self.on_restart(*host));
         let core = self.core_of(core.into_iter());
         self.checkers.core_goes_on.mended(self.now, core);
@@ -207,8 +200,7 @@ impl Simulation {
         }
         self.network.end(fault);
         self.release_throttled();
-        let scheduled = self.plan.faults.get(fault);
-        if scheduled.is_some_and(|scheduled| matches!(scheduled.fault, Fault::Stall(_))) {
+        if let Fault::Stall(_) = self.plan.faults[fault].fault {
             self.marks.hit(Mark::Burst);
             return self.release_stalled();
         }
@@ -268,18 +260,20 @@ impl Simulation {
         }
     }
 
+    /// The host that leads the highest term, if any.
+    pub(super) fn leader(&self) -> Option<usize> {
+        let leads = self.hosts.iter().enumerate().filter_map(|(index, host)| {
+            let soft_state = host.process.as_ref()?.soft_state;
+            (soft_state.role == Role::Leader).then_some((soft_state.term, index))
+        });
+        leads.max().map(|(_, index)| index)
+    }
+
     /// The index of the host that `who` refers to now, if any.
     pub(super) fn resolve(&self, who: Who) -> Option<usize> {
         match who {
             Who::Node(number) => self.index_of(NodeId(number)),
-            Who::Role(RaftRole::Leader) => {
-                let hosts = self.hosts.iter().enumerate();
-                let leads = hosts.filter_map(|(index, host)| {
-                    let soft_state = host.process.as_ref()?.soft_state;
-                    (soft_state.role == Role::Leader).then_some((soft_state.term, index))
-                });
-                leads.max().map(|(_, index)| index)
-            }
+            Who::Role(RaftRole::Leader) => self.leader(),
             Who::Role(RaftRole::Follower) => {
                 let follows = |it: &Process| it.soft_state.role == Role::Follower;
                 let mut hosts = self.hosts.iter();
@@ -302,21 +296,14 @@ impl Simulation {
             }
         };
         let (from, to) = (side(&links.from), side(&links.to));
-        let there = from
-            .iter()
-            .flat_map(|from| to.iter().map(move |to| (*from, *to)));
+        let to_all = |from: usize| to.iter().map(move |to| (from, *to));
+        let there = from.iter().copied().flat_map(to_all);
         let back = |(from, to)| links.both.then_some((to, from));
         there.clone().chain(there.filter_map(back)).collect()
     }
 
-    fn cut(&mut self, links: &NetworkLinks, until: Option<usize>) {
-        for (from, to) in self.each_pair(links) {
-            self.network.close(from, to, until);
-        }
-    }
-
-    fn open(&mut self, links: &NetworkLinks) {
-        for (from, to) in self.each_pair(links) {
+    fn open(&mut self, pairs: BTreeSet<(usize, usize)>) {
+        for (from, to) in pairs {
             self.network.open(from, to);
         }
         self.release_held();

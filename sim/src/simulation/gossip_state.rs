@@ -34,9 +34,7 @@ impl Simulation {
         let index = self.gossip_random.index(self.hosts.len());
         let kind = self.gossip_random.below(100);
         let key = self.gossip_random.below(KEYS);
-        let host = &self.hosts[index];
-        if !host.is_up() || host.paused || self.now >= self.plan.heal.unwrap_or(self.plan.end).ns()
-        {
+        if !self.hosts[index].is_active() || self.now >= self.heal_ns() {
             return;
         }
         let key = format!("key-{key}");
@@ -51,6 +49,11 @@ impl Simulation {
                 }
             }
         }
+    }
+
+    /// When the faults heal, or else when the run ends.
+    fn heal_ns(&self) -> u64 {
+        self.plan.heal.unwrap_or(self.plan.end).ns()
     }
 
     fn write_state(&mut self, index: usize, key: String) {
@@ -95,16 +98,14 @@ impl Simulation {
     /// Checks the gossip state that nodes hold; in a large cluster, that of a rotating subset.
     pub(super) fn check_states(&mut self) {
         let nodes = self.hosts.len();
-        let (count, turn) = (
-            nodes.min(NODES_PER_CHECK),
-            usize::try_from(self.now / GOSSIP_INTERVAL_NS).unwrap_or(0),
-        );
+        let count = nodes.min(NODES_PER_CHECK);
+        let turn = usize::try_from(self.now / GOSSIP_INTERVAL_NS).unwrap_or(0);
         for step in 0..count {
             self.check_state((turn * count + step) % nodes);
         }
         let up = self.hosts.iter().filter_map(Host::view);
         let digests = up.map(|view| (view.me().node, view.gossip().digest()));
-        let heal = self.plan.heal.unwrap_or(self.plan.end).ns();
+        let heal = self.heal_ns();
         let agreed = self.checkers.membership_converges.converged_after();
         if self.has_stale_live_member() {
             self.unsettled_at = self.now;
@@ -113,20 +114,15 @@ impl Simulation {
         let since = agreed.map_or(0, |after| self.now.saturating_sub(settled(after)));
         let (hosts, writes) = (&self.hosts, &self.checkers.state_is_owned);
         let gap = || oldest_gap(self.now, hosts, writes);
-        let converged = self
-            .checkers
-            .state_converges
-            .check(since, nodes, digests, gap);
-        self.verify("state_converges", converged);
+        verify!(self: state_converges.check(since, nodes, digests, gap));
         if nodes <= CUT_CHECK_NODES_MAX {
             self.check_cuts();
         }
         let all_are_up = self.hosts.iter().all(|host| host.process.is_some());
         if self.now >= heal && agreed.is_some() && all_are_up {
             // No node may keep reporting a partition.
-            let mut up = self.hosts.iter().filter_map(Host::view);
-            let first = up.find(|view| *view.health().status() != PartitionStatus::Whole);
-            let first = first.map(|view| view.me().node);
+            let is_split = |it: &View<'_>| *it.health().status() != PartitionStatus::Whole;
+            let first = self.views().find(is_split).map(|view| view.me().node);
             verify!(self: cut_is_seen.healed(since, nodes, first));
         }
     }
@@ -134,15 +130,15 @@ impl Simulation {
     /// Whether a node still counts an ended process as live. It keeps a suspect's state and gossips
     /// it to nodes that have dropped it.
     fn has_stale_live_member(&self) -> bool {
-        let up = || self.hosts.iter().filter_map(Host::view);
-        let others = up().count().saturating_sub(1);
-        up().any(|view| view.membership().live_others() > others)
+        let others = self.views().count().saturating_sub(1);
+        self.views()
+            .any(|it| it.membership().live_others() > others)
     }
 
     /// Checks that a node that reaches both ends of a cut, and considers both alive, reports it.
     fn check_cuts(&mut self) {
         let (nodes, network) = (self.hosts.len(), &self.network);
-        let runs = |host: usize| self.hosts[host].is_up() && !self.hosts[host].paused;
+        let runs = |host: usize| self.hosts[host].is_active();
         let mut missed = Vec::new();
         for (one, other) in (0..nodes).flat_map(|one| (one + 1..nodes).map(move |it| (one, it))) {
             if !(network.is_cut(one, other) && network.is_cut(other, one)) {
@@ -168,8 +164,7 @@ impl Simulation {
 
     fn check_state(&mut self, index: usize) -> Option<()> {
         // Forged state about a node persists until that node learns of it.
-        let heal = self.plan.heal.unwrap_or(self.plan.end).ns();
-        if self.had_hostile_peer && self.now < heal + INVENTED_DETECTED_NS {
+        if self.had_hostile_peer && self.now < self.heal_ns() + INVENTED_DETECTED_NS {
             return None;
         }
         let host = &mut self.hosts[index];

@@ -190,6 +190,16 @@ impl Host {
         self.process.as_ref().filter(|_| !self.paused)
     }
 
+    /// Whether it is up and not paused.
+    pub(super) fn is_active(&self) -> bool {
+        self.is_up() && !self.paused
+    }
+
+    /// Whether it cannot answer in time: it is not up, is paused, or is far behind.
+    pub(super) fn is_stalled(&self) -> bool {
+        !self.is_active() || self.is_behind()
+    }
+
     /// Whether the sync with this number is in progress.
     pub(super) fn is_syncing(&self, sync: u64) -> bool {
         self.disk.is_syncing() && self.syncs == sync
@@ -260,10 +270,7 @@ pub(super) fn host_at(address: SocketAddr) -> Option<usize> {
 }
 
 pub(super) fn name(text: &str) -> RoleName {
-    match RoleName::new(text) {
-        Ok(name) => name,
-        Err(error) => panic!("a constant: {error}"),
-    }
+    RoleName::new(text).expect("a valid name")
 }
 
 #[cfg(test)]

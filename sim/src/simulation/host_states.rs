@@ -3,8 +3,10 @@
 //! Hosts with odd ids persist their state on a separate disk and recover it after a crash, a few
 //! commands old. The others start empty and rebuild it from the log.
 
+use std::error::Error;
+
 use quorate_core::control::{self, Guard, MachineCommand, MachineOperation};
-use quorate_core::id::{ClientId, LogIndex, MachineName, Ticket};
+use quorate_core::id::{LogIndex, MachineName, Ticket};
 use quorate_core::node::{Command, MachineWork};
 use quorate_core::payload::Payload;
 use quorate_core::replicated::Checksum;
@@ -12,8 +14,6 @@ use quorate_core::seed::{Seed, Stream};
 use quorate_core::wire::Message;
 
 use super::Simulation;
-use super::host::Process;
-use crate::checkers::Verdict;
 use crate::checkers::applied_once::Application;
 use crate::engine::ProcessDue;
 
@@ -39,9 +39,8 @@ impl Simulation {
             return command;
         }
         let seed = Seed::from_number(self.plan.seed).part(COMMANDS);
-        let mut random = seed
-            .part(client.0 << 32 | request.0)
-            .stream(Stream::Workload);
+        let seed = seed.part(client.0 << 32 | request.0);
+        let mut random = seed.stream(Stream::Workload);
         let data = self.state_factory.state().draw(&mut random);
         let command = MachineCommand {
             machine: name(),
@@ -76,12 +75,21 @@ impl Simulation {
     }
 
     pub(super) fn on_machine_work(&mut self, index: usize, work: &MachineWork) {
-        let verdict = crate::panics::catch(|| self.do_machine_work(index, work));
+        let work = || {
+            self.do_machine_work(index, work)
+                .map_err(|it| it.to_string())
+        };
+        let verdict = crate::panics::catch(work);
         let panicked = |message| Err(format!("the host's state panicked: {message}"));
         self.verify("applied_once", verdict.unwrap_or_else(panicked));
     }
 
-    fn do_machine_work(&mut self, index: usize, work: &MachineWork) -> Verdict {
+    fn do_machine_work(&mut self, index: usize, work: &MachineWork) -> Result<(), Box<dyn Error>> {
+        let host = &mut self.hosts[index];
+        let Some(process) = host.process.as_mut() else {
+            return Ok(());
+        };
+        let state = &mut process.host_state;
         match *work {
             MachineWork::Apply {
                 index: at,
@@ -89,76 +97,38 @@ impl Simulation {
                 ref command,
             } => match command.operation {
                 // Only hostile peers name other state machines.
-                _ if command.machine != name() => Ok(()),
+                _ if command.machine != name() => {}
+                MachineOperation::Check { from, sum } => state.compare(Checksum { from, sum })?,
                 MachineOperation::Apply(ref data) => {
-                    self.apply_to_host_state(index, at, client, data)
-                }
-                MachineOperation::Check { from, sum } => {
-                    let process = self.hosts[index].process.as_ref();
-                    let compare = |it: &Process| it.host_state.compare(Checksum { from, sum });
-                    let compared = process.map_or(Ok(()), compare);
-                    compared.map_err(|error| error.to_string())
+                    let before = state.count();
+                    state.apply(at, client, data)?;
+                    if state.count() == before {
+                        return Ok(());
+                    }
+                    let request = self.checkers.applied_agree.request(at);
+                    let reply = state.reply(at).unwrap_or_default();
+                    let checker = &mut self.checkers.applied_once;
+                    checker.applied(host.id, before, Application { index: at, reply }, request)?;
+                    if host.id.0 % 2 == 1 && state.count() % KEPT_EVERY == 0 {
+                        host.kept_state = state.save(at).ok();
+                    }
+                    state.check()?;
                 }
             },
-            MachineWork::Save { index: at } => self.save_host_state(index, at),
+            MachineWork::Save { index: at } => {
+                if state.applied() > at {
+                    self.checkers.snapshots_match_the_log.saves_newer_state(at);
+                }
+                // The state is saved now, and passed to the node after a random delay.
+                process.saved = Some((at, state.save(at)?));
+                let takes = self.disk_random.within(0..=20_000_000);
+                self.push_for(index, self.now + takes, ProcessDue::HostStateSaved);
+            }
             MachineWork::Restore { ref states, .. } => {
-                let mut states = states.values();
-                states.try_for_each(|state| self.restore_host_state(index, state))
+                states.values().try_for_each(|saved| state.restore(saved))?;
             }
         }
-    }
-
-    fn apply_to_host_state(
-        &mut self,
-        index: usize,
-        at: LogIndex,
-        client: ClientId,
-        data: &[u8],
-    ) -> Verdict {
-        let request = self.checkers.applied_agree.request(at);
-        let host = &mut self.hosts[index];
-        let Some(process) = host.process.as_mut() else {
-            return Ok(());
-        };
-        let state = &mut process.host_state;
-        let before = state.count();
-        let applied = state.apply(at, client, data);
-        applied.map_err(|error| error.to_string())?;
-        if state.count() == before {
-            return Ok(());
-        }
-        let reply = state.reply(at).unwrap_or_default();
-        let application = Application { index: at, reply };
-        let checker = &mut self.checkers.applied_once;
-        checker.applied(host.id, before, application, request)?;
-        if host.id.0 % 2 == 1 && state.count() % KEPT_EVERY == 0 {
-            host.kept_state = state.save(at).ok();
-        }
-        state.check()
-    }
-
-    /// Saves the state now, and passes it to the node after a random delay.
-    fn save_host_state(&mut self, index: usize, at: LogIndex) -> Verdict {
-        let host = &mut self.hosts[index];
-        let Some(process) = host.process.as_mut() else {
-            return Ok(());
-        };
-        if process.host_state.applied() > at {
-            self.checkers.snapshots_match_the_log.saves_newer_state(at);
-        }
-        let saved = process.host_state.save(at);
-        process.saved = Some((at, saved.map_err(|error| error.to_string())?));
-        let takes = self.disk_random.within(0..=20_000_000);
-        self.push_for(index, self.now + takes, ProcessDue::HostStateSaved);
         Ok(())
-    }
-
-    fn restore_host_state(&mut self, index: usize, state: &[u8]) -> Verdict {
-        let Some(process) = self.hosts[index].process.as_mut() else {
-            return Ok(());
-        };
-        let restored = process.host_state.restore(state);
-        restored.map_err(|error| error.to_string())
     }
 
     pub(super) fn on_host_state_saved(&mut self, host: usize) {
@@ -194,8 +164,5 @@ impl Simulation {
 
 /// The name of the state machine that every host runs.
 pub(super) fn name() -> MachineName {
-    match MachineName::new("state") {
-        Ok(name) => name,
-        Err(error) => panic!("a constant: {error}"),
-    }
+    MachineName::new("state").expect("a valid name")
 }

@@ -29,10 +29,10 @@ use quorate_core::wire::Message;
 
 use self::attacks::{ATTACKS, Attack, Knowledge};
 use super::host::{Condition, Host};
-use super::{Simulation, host_states, services};
+use super::{Simulation, host_states, proposal, services};
 use crate::checkers::{applied_agree, hostile_peer};
 use crate::engine::Due;
-use crate::plan::{Fault, Hostile, RaftRole, Who};
+use crate::plan::{Fault, Hostile, Who};
 use crate::scenario;
 
 /// The default interval between two forged messages of a hostile peer.
@@ -102,8 +102,9 @@ impl Simulation {
             serial: CLIENTS * (number + 1),
         });
         self.had_hostile_peer = true;
-        if kind == Hostile::Removed {
-            self.remove_node(self.hosts[host].id);
+        if let (Hostile::Removed, Some(leader)) = (kind, self.leader()) {
+            let node = self.hosts[host].id;
+            self.propose(leader, control::Command::RemoveNode { node });
         }
         if let Hostile::CopyOf(_) = kind {
             // The new identity takes effect only on new connections.
@@ -112,15 +113,6 @@ impl Simulation {
             self.reset(&pairs);
         }
         self.queue.push(self.now, Due::Attack { fault });
-    }
-
-    /// Asks the leader to remove a node.
-    fn remove_node(&mut self, node: NodeId) {
-        if let Some(leader) = self.resolve(Who::Role(RaftRole::Leader)) {
-            let (request, command) = (None, control::Command::RemoveNode { node });
-            let command = Command::Propose { request, command };
-            self.command(leader, Ticket(0), command);
-        }
     }
 
     /// Ends the hostile peers of one fault, or all of them. A compromised host does not become
@@ -168,10 +160,7 @@ impl Simulation {
 
     /// The forged message to send in place of the node's next one, if any.
     pub(super) fn altered(&mut self, host: usize) -> Option<Message> {
-        let at = self
-            .hostile_peers
-            .iter()
-            .position(|peer| peer.host == host)?;
+        let at = self.hostile_peers.iter().position(|it| it.host == host)?;
         let peer = &mut self.hostile_peers[at];
         let is_altered = peer.kind != Hostile::Client && peer.random.chance(ALTERED_PERMILLE);
         let to = peer.random.index(self.hosts.len());
@@ -220,22 +209,16 @@ impl Simulation {
                 else {
                     return;
                 };
-                Command::Propose {
-                    request: None,
-                    command: propose(&mut self.hostile_peers[at].random, &knowledge),
+                let command = propose(&mut self.hostile_peers[at].random, &knowledge);
+                // The runtime validates state machine commands of clients, and accepts no raw ones.
+                if let control::Command::Machine(_) = command {
+                    return;
                 }
+                proposal(command)
             }
         };
-        // The runtime validates state machine commands of clients, and accepts no raw ones.
-        let is_for_state = matches!(
-            &command,
-            Command::Propose {
-                command: control::Command::Machine(_),
-                ..
-            }
-        );
-        let is_allowed = Right::of(&command).is_granted_to(Kind::Client) && !is_for_state;
-        if is_allowed && self.hosts[host].is_up() && !self.hosts[host].paused {
+        let is_allowed = Right::of(&command).is_granted_to(Kind::Client);
+        if is_allowed && self.hosts[host].is_active() {
             self.command(host, Ticket(0), command);
         }
     }

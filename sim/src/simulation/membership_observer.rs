@@ -31,9 +31,8 @@ impl Simulation {
                 }
                 let belief = (self.now, id, peer.node, State::Suspect);
                 self.history.beliefs.push(belief);
-                self.checkers
-                    .suspects_may_refute
-                    .suspected(peer, incarnation, self.now);
+                let checker = &mut self.checkers.suspects_may_refute;
+                checker.suspected(peer, incarnation, self.now);
                 let is_quiet = !self.had_fault && self.plan.is_calm();
                 verify!(self: no_suspicion_without_faults::check(id, peer, is_quiet));
             }
@@ -87,10 +86,8 @@ impl Simulation {
             return None;
         }
         process.members_seen = Some(members.changes());
-        let (rise, own) = (
-            &mut self.checkers.beliefs_rise,
-            &mut self.checkers.incarnation_is_own,
-        );
+        let rise = &mut self.checkers.beliefs_rise;
+        let own = &mut self.checkers.incarnation_is_own;
         let mut owned = own.has(believer, members.incarnation());
         let mut risen = Ok(());
         for member in members.members() {

@@ -53,9 +53,10 @@ mod traffic;
 use std::hash::Hasher;
 use std::time::{Duration, Instant};
 
-use quorate_core::id::{LinkId, NodeId, RoleName};
+use quorate_core::control;
+use quorate_core::id::{LinkId, NodeId, RoleName, Ticket};
 use quorate_core::membership::{MemberEvent, Notice::JoinRejected, Reason};
-use quorate_core::node::{Action, Event, ValidConfig};
+use quorate_core::node::{Action, Command, Event, ValidConfig, View};
 use quorate_core::notice::Notice;
 use quorate_core::seed::{Random, Seed, Stream};
 
@@ -162,6 +163,7 @@ pub(crate) struct Simulation {
     /// Empty buffers of segments that have arrived, the most recent last.
     spare_segments: Vec<Vec<u8>>,
     primary: RoleName,
+    exclusive: RoleName,
     trackers: Vec<Tracker>,
     next_evaluation: u64,
     history: History,
@@ -245,6 +247,7 @@ impl Simulation {
             scratch: Vec::new(),
             spare_segments: Vec::new(),
             primary: name(PRIMARY),
+            exclusive: name(EXCLUSIVE),
             trackers: plan.expect.iter().map(Tracker::new).collect(),
             next_evaluation: first_evaluation.unwrap_or(NEVER),
             history: History::default(),
@@ -459,6 +462,16 @@ impl Simulation {
         Some(Host::index_of(node)).filter(|index| *index < self.hosts.len())
     }
 
+    /// The nodes of all processes.
+    fn views(&self) -> impl Iterator<Item = View<'_>> {
+        self.hosts.iter().filter_map(Host::view)
+    }
+
+    /// Proposes a command through a host's node, without waiting for the answer.
+    fn propose(&mut self, host: usize, command: control::Command) {
+        self.command(host, Ticket(0), proposal(command));
+    }
+
     fn is_current_boot(&self, host: usize, boot: u64) -> bool {
         self.hosts[host].process.is_some() && self.hosts[host].boot == boot
     }
@@ -563,12 +576,8 @@ impl Simulation {
                 link, ref message, ..
             } => {
                 let altered = self.altered(index);
-                self.transmit(
-                    index,
-                    link,
-                    message.priority(),
-                    altered.as_ref().unwrap_or(message),
-                );
+                let sent = altered.as_ref().unwrap_or(message);
+                self.transmit(index, link, message.priority(), sent);
                 return vote_sent(action).is_some()
                     && self.count_down(index, |moment| matches!(moment, CrashPoint::VoteSent(_)));
             }
@@ -654,6 +663,12 @@ fn start_all(queue: &mut Queue, plan: &Plan, hosts: &[Host]) {
     for (host, _) in (hosts.iter().enumerate()).filter(|(_, it)| it.condition == Condition::Ready) {
         queue.push(host as u64 * apart, Due::Restart { host, boot: 0 });
     }
+}
+
+/// A command for the log under a request id that the node chooses.
+fn proposal(command: control::Command) -> Command {
+    let request = None;
+    Command::Propose { request, command }
 }
 
 /// The link's number as an index.

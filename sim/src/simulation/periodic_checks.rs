@@ -20,7 +20,6 @@ use super::hostile;
 use crate::checkers::elected_by_majority::voter_sets;
 use crate::checkers::{Verdict, applied_agree, outbox_bounded, placement_settles};
 use crate::engine::Due;
-use crate::plan::{RaftRole, Who};
 use crate::span::Span;
 
 /// One check reads at most this many member list entries, but at least one whole list.
@@ -63,10 +62,8 @@ impl Simulation {
 
     /// The end-of-run check: reads every member list and every log.
     pub(super) fn check_everything(&mut self) {
-        for host in &mut self.hosts {
-            if let Some(process) = &mut host.process {
-                process.members_seen = None;
-            }
+        for process in self.hosts.iter_mut().filter_map(|it| it.process.as_mut()) {
+            process.members_seen = None;
         }
         self.check_member_lists(0, self.hosts.len());
         self.check_acknowledged();
@@ -77,8 +74,7 @@ impl Simulation {
     /// Checks that nodes at one index of the log have one state, however they got there.
     fn check_control_states(&mut self) {
         let mut first = BTreeMap::new();
-        let mut views = self.hosts.iter().filter_map(Host::view);
-        let compared = views.try_for_each(|view| {
+        let compared = self.views().try_for_each(|view| {
             let (id, state) = (view.me().node, view.control().state());
             let (other, theirs) = *first.entry(state.applied()).or_insert((id, state));
             applied_agree::same_state((id, state), (other, theirs))
@@ -109,8 +105,10 @@ impl Simulation {
     fn transfer_targets_of(&self, witness: NodeId, witnesses: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let from = Host::index_of(witness);
         let runs = |index: usize| {
-            let host = self.hosts.get(index).filter(|it| !it.paused)?;
-            host.process.as_ref().filter(|_| !host.is_behind())
+            self.hosts
+                .get(index)
+                .filter(|it| !it.is_behind())?
+                .running()
         };
         let leads = |it: &&Process| it.soft_state.role == Role::Leader;
         let Some(leader) = runs(from).filter(leads) else {
@@ -177,15 +175,12 @@ impl Simulation {
     /// Checks that indirect probes and commands are answered in time, and that writes progress.
     fn check_pending_requests(&mut self) {
         // A node holds commands until it has started: `start` has not returned yet.
-        let is_stalled = |host: &&Host| host.paused || host.is_behind() || !host.is_up();
-        for host in self.hosts.iter().filter(is_stalled) {
+        for host in self.hosts.iter().filter(|host| host.is_stalled()) {
             self.checkers.relay_answers.excused(host.id, None);
             self.checkers.answered_once.excused(host.id, self.now);
         }
-        let (relays, clients) = (&self.checkers.relay_answers, &self.checkers.answered_once);
-        let (relays, clients) = (relays.check(self.now), clients.check(self.now));
-        self.verify("relay_answers", relays);
-        self.verify("answered_once", clients);
+        verify!(self: relay_answers.check(self.now));
+        verify!(self: answered_once.check(self.now));
         if self.clients.asks_for(self.now).is_none() {
             self.checkers.core_goes_on.excused(self.now);
         }
@@ -196,8 +191,7 @@ impl Simulation {
         if let Some(asked_for) = self.clients.asks_for(self.now) {
             verify!(self: progress.check(since.min(asked_for)));
         }
-        let views = self.hosts.iter().filter_map(Host::view);
-        let truth: Vec<Peer> = views.map(|view| view.me()).collect();
+        let truth: Vec<Peer> = self.views().map(|view| view.me()).collect();
         let outlier = self.outlier(&truth);
         let outlier = outlier.as_ref().map(|(who, view)| (*who, view.as_slice()));
         // Members that hostile peers invented are detected one probe at a time.
@@ -214,7 +208,7 @@ impl Simulation {
 
     /// What placement has left to do, if a quorum of honest nodes runs and all follow the log.
     fn placement_work(&mut self) -> Option<placement_settles::Work> {
-        let leader = self.hosts[self.resolve(Who::Role(RaftRole::Leader))?].view()?;
+        let leader = self.hosts[self.leader()?].view()?;
         let running: Vec<_> = self.hosts.iter().filter_map(Host::view).collect();
         let last = &mut self.checkers.placement_settles.commit;
         let commit = std::mem::replace(last, leader.raft().commit());
@@ -249,8 +243,8 @@ impl Simulation {
     /// When a leader last heard from a majority of the voters.
     fn majority_contact(&self, index: usize) -> Option<u64> {
         let host = &self.hosts[index];
-        let process = host.process.as_ref()?;
-        if host.paused || host.is_behind() || process.soft_state.role != Role::Leader {
+        let process = host.running()?;
+        if host.is_behind() || process.soft_state.role != Role::Leader {
             return None;
         }
         let contact = |node: &NodeId| match *node == host.id {

@@ -1,9 +1,8 @@
 //! The commands that a plan gives to nodes, and what they answer.
 
-use std::net::SocketAddr;
+use std::time::Duration;
 
-use core::time::Duration;
-
+use quorate_core::control::Command::{AdmitNode, RaiseLevel, RemoveNode};
 use quorate_core::control::{self, PlacementCommand, RestartSchedule};
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Ticket};
 use quorate_core::level::Level;
@@ -12,7 +11,7 @@ use quorate_core::payload::Payload;
 use quorate_core::voters::VoterChange;
 
 use super::host::Condition;
-use super::{EXCLUSIVE, Simulation};
+use super::{Simulation, proposal};
 use crate::marks::Mark;
 use crate::plan::{Fault, NodeCommand};
 
@@ -44,7 +43,7 @@ impl Simulation {
         if let NodeCommand::Grant(role, _, epoch) | NodeCommand::Release(role, epoch) = question {
             let role = self.role_of(role);
             self.checkers.roles_stay.asked(&role);
-            if role.as_str() == EXCLUSIVE {
+            if role == self.exclusive {
                 self.end_work(&role, self.expected_epoch(index, &role, *epoch));
             }
         }
@@ -75,7 +74,7 @@ impl Simulation {
         let may_work = known.holder.is_some_and(|holder| holder != view.me())
             || state.placement().expired.contains_key(&role)
             || named.is_some_and(|named| Epoch(named) > known.epoch);
-        (role.as_str() == EXCLUSIVE && may_work)
+        (role == self.exclusive && may_work)
             .then(|| format!("{role} is exclusive: let its holder release it or hand it over"))
     }
 
@@ -100,25 +99,18 @@ impl Simulation {
     }
 
     fn command_of(&self, index: usize, question: &NodeCommand) -> Command {
-        let propose = |command| Command::Propose {
-            request: None,
-            command,
-        };
-        let change = |change| propose(control::Command::ChangeVoters(change));
-        let place = |command| propose(control::Command::Placement(command));
+        let change = |change| proposal(control::Command::ChangeVoters(change));
+        let place = |command| proposal(control::Command::Placement(command));
         let peer = self.peer_known_to(index, self.hosts[index].id);
+        let id = |number: &u64| NodeId(*number);
         let bytes = |text: &str| Payload::copy_from(text.as_bytes());
         match question {
             NodeCommand::Leave => Command::Leave,
             NodeCommand::Transfer(to) => Command::TransferLeadership { to: to.map(NodeId) },
-            NodeCommand::AddVoter(node) => change(VoterChange::add(NodeId(*node))),
-            NodeCommand::RemoveVoter(node) => change(VoterChange::remove(NodeId(*node))),
-            NodeCommand::RemoveNode(node) => propose(control::Command::RemoveNode {
-                node: NodeId(*node),
-            }),
-            NodeCommand::AdmitNode(node) => propose(control::Command::AdmitNode {
-                node: NodeId(*node),
-            }),
+            NodeCommand::AddVoter(node) => change(VoterChange::add(id(node))),
+            NodeCommand::RemoveVoter(node) => change(VoterChange::remove(id(node))),
+            NodeCommand::RemoveNode(node) => proposal(RemoveNode { node: id(node) }),
+            NodeCommand::AdmitNode(node) => proposal(AdmitNode { node: id(node) }),
             NodeCommand::Members => Command::Members,
             NodeCommand::Status => Command::Status,
             NodeCommand::Role(role) => Command::Role {
@@ -126,15 +118,15 @@ impl Simulation {
             },
             NodeCommand::Grant(role, to, epoch) => {
                 let role = self.role_of(role);
-                propose(control::Command::GrantRole {
+                proposal(control::Command::GrantRole {
                     expected: self.expected_epoch(index, &role, *epoch),
-                    holder: self.peer_known_to(index, NodeId(*to)),
+                    holder: self.peer_known_to(index, id(to)),
                     role,
                 })
             }
             NodeCommand::Release(role, epoch) => {
                 let role = self.role_of(role);
-                propose(control::Command::ReleaseRole {
+                proposal(control::Command::ReleaseRole {
                     expected: self.expected_epoch(index, &role, *epoch),
                     role,
                 })
@@ -143,7 +135,7 @@ impl Simulation {
             NodeCommand::Write(key, value, version) => {
                 let (role, epoch) = (self.primary.clone(), self.epoch_seen_by(index));
                 let (key, value) = (key.clone(), bytes(value));
-                propose(match *version {
+                proposal(match *version {
                     Some(expected) => control::Command::WriteIf {
                         role,
                         epoch,
@@ -159,7 +151,7 @@ impl Simulation {
                     },
                 })
             }
-            NodeCommand::RaiseLevel(to) => propose(control::Command::RaiseLevel { to: Level(*to) }),
+            NodeCommand::RaiseLevel(to) => proposal(RaiseLevel { to: Level(*to) }),
             NodeCommand::RollingRestart => {
                 place(PlacementCommand::BeginRestart(self.restart_order(index)))
             }
@@ -174,7 +166,7 @@ impl Simulation {
             }
             NodeCommand::Drain => place(PlacementCommand::Drain { peer }),
             NodeCommand::EndDrain => place(PlacementCommand::EndDrain { peer }),
-            NodeCommand::Barrier => propose(control::Command::Barrier),
+            NodeCommand::Barrier => proposal(control::Command::Barrier),
             NodeCommand::SetState(key, value) => Command::SetState {
                 key: key.clone(),
                 value: bytes(value),
@@ -275,28 +267,5 @@ impl Simulation {
         }
         let asked_at = scheduled.at.ns();
         self.answers.push(CommandResult { asked_at, answer });
-    }
-
-    /// Starts a node for the first time, or again after it left.
-    pub(super) fn join(&mut self, index: usize) {
-        let host = &mut self.hosts[index];
-        if let Condition::Absent | Condition::Gone = host.condition {
-            host.condition = Condition::Ready;
-            self.on_restart(index);
-        }
-    }
-
-    /// Gives a host a new address.
-    pub(super) fn move_host(&mut self, index: usize) {
-        let host = &mut self.hosts[index];
-        host.moves = host.moves.saturating_add(1);
-        if let Ok(config) = crate::scenario::config(&self.plan, host.id.0, host.moves) {
-            host.config = config;
-        }
-    }
-
-    /// Whether a host currently has this address.
-    pub(super) fn is_at(&self, index: usize, address: SocketAddr) -> bool {
-        self.hosts[index].config.address == address
     }
 }

@@ -120,18 +120,15 @@ impl Simulation {
         }
         self.verify("disk", recovered);
         if let (term, Some(to)) = vote {
-            self.checkers.elected_by_majority.voted(id, term, to);
-            verify!(self: one_vote_per_term.voted(id, term, to));
+            self.observe_visible_vote(id, term, to);
         }
         self.observe_beliefs(index);
         self.step(index, Event::Tick);
     }
 
     pub(super) fn on_join(&mut self, index: usize) {
-        let others = self
-            .hosts
-            .iter()
-            .filter(|host| host.id != self.hosts[index].id);
+        let me = self.hosts[index].id;
+        let others = self.hosts.iter().filter(|host| host.id != me);
         let seeds = others.take(SEEDS_MAX).map(|host| host.config.address);
         let seeds: Vec<SocketAddr> = seeds.collect();
         if self.plan.discovery {
@@ -150,6 +147,24 @@ impl Simulation {
         }
     }
 
+    /// Starts a node for the first time, or again after it left.
+    pub(super) fn join(&mut self, index: usize) {
+        let host = &mut self.hosts[index];
+        if let Condition::Absent | Condition::Gone = host.condition {
+            host.condition = Condition::Ready;
+            self.on_restart(index);
+        }
+    }
+
+    /// Gives a host a new address.
+    pub(super) fn move_host(&mut self, index: usize) {
+        let host = &mut self.hosts[index];
+        host.moves = host.moves.saturating_add(1);
+        if let Ok(config) = crate::scenario::config(&self.plan, host.id.0, host.moves) {
+            host.config = config;
+        }
+    }
+
     pub(super) fn on_synced(&mut self, index: usize, sync: u64) {
         if !self.hosts[index].is_syncing(sync) || !self.is_sync_done(index) {
             return;
@@ -159,8 +174,7 @@ impl Simulation {
         };
         let id = self.hosts[index].id;
         for (term, to) in self.checkers.durable_state.synced(id, lsn) {
-            self.checkers.elected_by_majority.voted(id, term, to);
-            verify!(self: one_vote_per_term.voted(id, term, to));
+            self.observe_visible_vote(id, term, to);
         }
         if self.count_down(index, |moment| matches!(moment, CrashPoint::Synced(_))) {
             return self.execute_pending_crash(index);
@@ -204,7 +218,7 @@ impl Simulation {
 
     /// Ends a process as its pending crash specifies.
     pub(super) fn execute_pending_crash(&mut self, host: usize) {
-        let Some(pending_crash) = self.hosts[host].pending_crash.take() else {
+        let Some(crash) = self.hosts[host].pending_crash.take() else {
             return;
         };
         let process = self.hosts[host].process.as_ref();
@@ -219,39 +233,35 @@ impl Simulation {
         self.process_changes += 1;
         self.checkers.ended(process.node.view().me());
         self.checkers.slow_reader_alone.ended(host);
-        match pending_crash.moment {
+        match crash.moment {
             CrashPoint::Persist(_) | CrashPoint::Vote(_) | CrashPoint::Synced(_) => {
                 self.marks.hit(Mark::CrashBeforePromise);
             }
             CrashPoint::VoteSent(_) => self.marks.hit(Mark::CrashAfterVote),
             CrashPoint::Now => {}
         }
-        let moment = pending_crash.moment;
-        let what = process
-            .stop_reason
-            .map_or(What::Crashed { moment }, What::Stopped);
+        let (moment, reason) = (crash.moment, process.stop_reason);
+        let what = reason.map_or(What::Crashed { moment }, What::Stopped);
         self.note(Some(id), what);
         if let Some(record) = &mut self.record {
             record.closed(&process.links);
         }
         let state = &mut self.hosts[host];
-        state
-            .disk
-            .crash(pending_crash.disk_outcome, &mut self.disk_random);
+        state.disk.crash(crash.disk_outcome, &mut self.disk_random);
         state.paused = false;
         state.backlog.clear();
         state.waiting.clear();
         state.commands.clear();
         state.is_sync_held = false;
-        state.is_silent = pending_crash.silent;
+        state.is_silent = crash.silent;
         let boot = state.boot;
-        self.close_ends_of(&process.links, pending_crash.silent);
-        match pending_crash.silent {
+        self.close_ends_of(&process.links, crash.silent);
+        match crash.silent {
             true => self.marks.hit(Mark::SilentCrash),
             false => self.announce_process_end(process.node.view().me()),
         }
         self.break_relayed_by(host);
-        if let Some(after) = pending_crash.restart {
+        if let Some(after) = crash.restart {
             let at = self.now + after.ns();
             self.queue.push(at, Due::Restart { host, boot });
         }

@@ -9,19 +9,18 @@ use quorate_core::raft::{self, Entry, Role};
 use quorate_core::voters::Voters;
 use quorate_core::wire::{Message, codec};
 
+use super::Simulation;
 use super::host::Host;
-use super::{EXCLUSIVE, Simulation};
 use crate::checkers::backlog_bounded::Backlog;
 use crate::checkers::committed_is_durable;
 use crate::checkers::exclusive_roles_wait::Belief;
 use crate::marks::Mark;
-use crate::plan::{RaftRole, Who};
 
 impl Simulation {
     /// Checks a step's changes to leadership, the log, the commit index and the voters.
     pub(super) fn observe_raft(&mut self, index: usize, actions: &[Action]) {
         self.observe_soft_state(index);
-        let granted = self.observe_committed(index);
+        let commands = self.observe_committed(index);
         self.observe_leave(index);
         self.observe_snapshot(index);
         let is_about_voters = |it: &Action| matches!(it, Action::Notify(Notice::Voters(_)));
@@ -36,7 +35,7 @@ impl Simulation {
                 .observe_voters(id, &process.voters);
             checkers.progress.core.observe_voters(id, &process.voters);
         }
-        for (at, command) in granted {
+        for (at, command) in commands {
             self.forget_unknown_holder(&command);
             self.observe_role(at, &command);
         }
@@ -122,10 +121,10 @@ impl Simulation {
             let me = process.node.view().me();
             self.checkers.roles_stay.lease_lapsed(me);
         }
-        let role = RoleName::new(EXCLUSIVE).ok()?;
-        let holder = self.checkers.no_stale_epoch_write.role(&role).1?;
-        let (now, beliefs) = (self.now, self.beliefs_of(&role));
-        verify!(self: exclusive_roles_wait.granted(now, &role, holder, &beliefs));
+        let role = &self.exclusive;
+        let holder = self.checkers.no_stale_epoch_write.role(role).1?;
+        let beliefs = self.beliefs_of(role);
+        verify!(self: exclusive_roles_wait.granted(self.now, role, holder, &beliefs));
         Some(())
     }
 
@@ -147,15 +146,15 @@ impl Simulation {
 
     /// Checks newly committed entries. Returns the commands that no node had committed before.
     fn observe_committed(&mut self, index: usize) -> Vec<(LogIndex, Command)> {
-        let mut granted = Vec::new();
+        let mut commands = Vec::new();
         let host = &mut self.hosts[index];
         let (id, Some(process)) = (host.id, host.process.as_mut()) else {
-            return granted;
+            return commands;
         };
         let (view, voters) = (process.node.view(), &process.voters);
         let (raft, commit) = (view.raft(), view.raft().commit());
         if process.seen >= commit {
-            return granted;
+            return commands;
         }
         let (mut agreed, mut earned, mut state) = (Ok(()), Ok(()), Ok(()));
         while process.seen < commit {
@@ -182,13 +181,11 @@ impl Simulation {
                     let envelope = codec::decode::<Envelope>(&entry.data).ok();
                     let writes = &mut self.checkers.no_stale_epoch_write;
                     writes.apply(at, envelope.as_ref());
-                    if let Some(envelope) = &envelope {
-                        let client = envelope.client.0;
-                        self.checkers
-                            .rebuilding_nodes_are_passive
-                            .committed(client, at);
+                    if let Some(envelope) = envelope {
+                        let rebuilds = &mut self.checkers.rebuilding_nodes_are_passive;
+                        rebuilds.committed(envelope.client.0, at);
+                        commands.push((at, envelope.command));
                     }
-                    granted.extend(envelope.map(|envelope| (at, envelope.command)));
                 }
                 Ok(false) => {}
                 Err(what) => agreed = agreed.and(Err(what)),
@@ -204,7 +201,7 @@ impl Simulation {
         self.verify("applied_agree", agreed);
         self.verify("no_stale_epoch_write", state);
         self.verify("committed_is_durable", earned);
-        granted
+        commands
     }
 
     /// Checks the voters when a node that was asked to leave announces that it has left.
@@ -236,7 +233,7 @@ impl Simulation {
         let Command::GrantRole { role, .. } = command else {
             return None;
         };
-        let leader = self.resolve(Who::Role(RaftRole::Leader))?;
+        let leader = self.leader()?;
         let view = self.hosts[leader].view()?;
         let holder = self.checkers.roles_stay.holder(role)?;
         let known = view.membership().member(holder.node);
@@ -266,8 +263,7 @@ impl Simulation {
         if let Command::Placement(PlacementCommand::RestartNode { plan, peer }) = command {
             // A restarting node gives up its roles.
             self.checkers.roles_stay.gone(*peer);
-            let verdict = self.checkers.restarts_take_turns.turn(*plan, *peer);
-            return self.verify("restarts_take_turns", verdict);
+            return verify!(self: restarts_take_turns.turn(*plan, *peer));
         }
         if let Command::Placement(PlacementCommand::Drain { peer }) = command {
             return self.checkers.roles_stay.gone(*peer);
@@ -287,7 +283,7 @@ impl Simulation {
                     self.checkers.roles_stay.lease_lapsed(old);
                 }
                 verify!(self: roles_stay.granted(role, holder, is_settled));
-                if role.as_str() == EXCLUSIVE {
+                if *role == self.exclusive {
                     self.verify("exclusive_roles_wait", has_waited);
                 }
                 if !self.checkers.roles_stay.is_asked(role) {

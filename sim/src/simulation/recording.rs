@@ -61,15 +61,10 @@ impl Simulation {
     }
 
     pub(super) fn note_fault(&mut self, index: usize) {
-        let Some(scheduled) = self
-            .plan
-            .faults
-            .get(index)
-            .filter(|_| self.record.is_some())
-        else {
+        if self.record.is_none() {
             return;
-        };
-        let scheduled = scheduled.clone();
+        }
+        let scheduled = self.plan.faults[index].clone();
         let found = scheduled.fault.names().into_iter();
         let found: Vec<usize> = found.filter_map(|who| self.resolve(who)).collect();
         let hits = found.iter().map(|index| self.hosts[*index].id).collect();
@@ -86,12 +81,12 @@ impl Simulation {
             (Fault::Ask(..), []) => Some("there is no such node now".to_string()),
             _ => None,
         };
-        let struck = What::FaultInjected {
+        let injected = What::FaultInjected {
             index,
             scheduled,
             hits,
             remark,
         };
-        self.note(None, struck);
+        self.note(None, injected);
     }
 }

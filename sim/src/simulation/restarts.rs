@@ -3,12 +3,11 @@
 //! the other hosts notice that its machine refuses connections, and release its exclusive role.
 
 use quorate_core::control;
-use quorate_core::id::{LogIndex, Peer, RoleName, Ticket};
-use quorate_core::node::Command;
+use quorate_core::id::{LogIndex, Peer};
 use quorate_core::notice::Notice;
 use quorate_core::placement;
 
-use super::{EXCLUSIVE, Simulation};
+use super::Simulation;
 use crate::engine::ProcessDue;
 use crate::span::Span;
 
@@ -75,11 +74,10 @@ impl Simulation {
     }
 
     pub(super) fn release_device(&mut self, index: usize, holder: Peer) {
-        let process = self.hosts[index].process.as_mut();
-        let (Ok(role), Some(process)) = (RoleName::new(EXCLUSIVE), process) else {
+        let Some(process) = &mut self.hosts[index].process else {
             return;
         };
-        let view = process.node.view();
+        let (view, role) = (process.node.view(), self.exclusive.clone());
         let state = view.control().state().role(&role).unwrap_or_default();
         if state.holder != Some(holder) {
             return;
@@ -88,10 +86,6 @@ impl Simulation {
         if holder == view.me() {
             process.released = expected;
         }
-        let command = Command::Propose {
-            request: None,
-            command: control::Command::ReleaseRole { role, expected },
-        };
-        self.command(index, Ticket(0), command);
+        self.propose(index, control::Command::ReleaseRole { role, expected });
     }
 }

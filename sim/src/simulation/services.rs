@@ -13,7 +13,7 @@ use quorate_core::control::sessions::{Bucket, Replica};
 use quorate_core::control::{self, TransactionCommand, TransactionId};
 use quorate_core::id::{Epoch, NodeId, Peer, Ticket};
 use quorate_core::membership::MemberEvent;
-use quorate_core::node::{Answer, Command, Refusal};
+use quorate_core::node::{Answer, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
 use quorate_core::seed::{Random, Seed, Stream};
@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::clients::pause;
 use super::host::Host;
 use super::host_mutants::HostFault;
-use super::{NEVER, Simulation};
+use super::{NEVER, Simulation, proposal};
 use crate::engine::{Due, ProcessDue, Queue};
 use crate::margins::{SESSIONS_BEGIN, TRANSACTIONS_MARGIN};
 use crate::marks::Mark;
@@ -288,8 +288,7 @@ impl Simulation {
         if let control::Command::Transactions(command) = &command {
             self.services.proposed.insert(ticket, command.clone());
         }
-        let request = None;
-        self.command(index, ticket, Command::Propose { request, command });
+        self.command(index, ticket, proposal(command));
     }
 
     /// Sends a message to the machines of another host. It may be lost; the machines retry.
@@ -329,13 +328,11 @@ impl Simulation {
     // Transfers.
 
     fn step_transactions(&mut self, index: usize, input: transaction::Input) -> Option<()> {
-        let (now, mut out) = (self.now, Vec::new());
-        let process = self.hosts[index].process.as_mut()?;
-        let services = process.services.as_deref_mut()?;
-        services
-            .transactions
-            .step(process.clock.at(now), input, &mut out);
-        self.trace.note(now, &("transactions", index, &out));
+        let mut out = Vec::new();
+        let now = self.hosts[index].process.as_ref()?.clock.at(self.now);
+        let machine = &mut self.services_of(index)?.transactions;
+        machine.step(now, input, &mut out);
+        self.trace.note(self.now, &("transactions", index, &out));
         for output in out {
             match output {
                 transaction::Output::Send { to, message } => {
@@ -522,7 +519,7 @@ impl Simulation {
         }
         for index in 0..self.hosts.len() {
             let host = &self.hosts[index];
-            if host.paused || host.is_behind() || !host.is_up() {
+            if host.is_stalled() {
                 continue;
             }
             let oldest = host.account.prepared.values().min_by_key(|it| it.since);
@@ -615,7 +612,7 @@ impl Simulation {
     }
 
     fn step_sessions(&mut self, index: usize, input: sessions::Input) -> Option<()> {
-        let (now, mut out) = (self.now, Vec::new());
+        let mut out = Vec::new();
         // The answer comes from another node, which may have been the owner at the time.
         let is_answer = matches!(
             &input,
@@ -624,12 +621,9 @@ impl Simulation {
                 ..
             }
         );
-        let process = self.hosts[index].process.as_mut()?;
-        let services = process.services.as_deref_mut()?;
-        services
-            .sessions
-            .step(process.clock.at(now), input, &mut out);
-        self.trace.note(now, &("sessions", index, &out));
+        let now = self.hosts[index].process.as_ref()?.clock.at(self.now);
+        self.services_of(index)?.sessions.step(now, input, &mut out);
+        self.trace.note(self.now, &("sessions", index, &out));
         for output in out {
             match output {
                 sessions::Output::Send { to, message } => {
@@ -688,10 +682,9 @@ impl Simulation {
                 && let Some(&bucket) = at_owner.bucket(id.bucket())
             {
                 for Replica { peer, .. } in bucket.receivers() {
-                    let index = Host::index_of(peer.node);
                     // Another boot has lost its copy, and a later placement may have dropped it.
-                    if let Some(sessions) = self.sessions_of(index)
-                        && self.hosts[index].view().is_some_and(|it| it.me() == peer)
+                    if let Some(sessions) = self.sessions_of(Host::index_of(peer.node))
+                        && self.is_running(peer)
                         && sessions.bucket(id.bucket()) == Some(&bucket)
                     {
                         let done = sessions.record(id).map(|it| it.sequence);
@@ -737,12 +730,10 @@ impl Simulation {
             self.checkers.sessions_go_on.saved(client, &bucket);
         }
         // For an open, the asking node cannot know if it took effect before the bucket moved.
+        let checker = &self.checkers.sessions_go_on;
         if *answer == sessions::Answer::Lost
             && !self.services.clients[client].opens
-            && !self
-                .checkers
-                .sessions_go_on
-                .may_have_expired(client, self.now)
+            && !checker.may_have_expired(client, self.now)
         {
             verify!(self: sessions_go_on.lost(client, bucket.owner));
         }
@@ -814,11 +805,8 @@ impl Simulation {
         let number = self.services.next();
         let holder = Holder { peer, number };
         // Under every other seed, the sessions share two buckets.
-        let shift = if self.plan.seed.is_multiple_of(2) {
-            9
-        } else {
-            0
-        };
+        let is_crowded = self.plan.seed.is_multiple_of(2);
+        let shift = if is_crowded { 9 } else { 0 };
         let high = u128::from(self.services.random.word() >> shift) << 64;
         let id = SessionId(high | u128::from(number));
         let state = &mut self.services.clients[client];

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::durable::Record;
 use quorate_core::gossip;
 use quorate_core::health::PartitionStatus;
-use quorate_core::id::{LinkId, LogIndex, Lsn, NodeId, Ticket};
+use quorate_core::id::{LinkId, LogIndex, Lsn, NodeId, Term, Ticket};
 use quorate_core::id_map::IdSet;
 use quorate_core::membership::{self, MemberEvent};
 use quorate_core::node::{Action, Arrival, Refusal};
@@ -44,9 +44,7 @@ impl Simulation {
                 Action::Persist { lsn, record } => {
                     self.observe_record(index, before, *lsn, record);
                 }
-                Action::Send {
-                    link, to, message, ..
-                } => {
+                Action::Send { link, to, message } => {
                     if let Message::Membership(membership::Message::JoinRejected(_)) = message {
                         // A rejection closes every connection, the one to keep as well.
                         let id = self.hosts[index].id;
@@ -196,8 +194,7 @@ impl Simulation {
         match message {
             Message::Raft(raft::Message::VoteReply(reply)) if reply.granted => {
                 verify!(self: promises_wait::votes(durable, id, reply.term, to));
-                verify!(self: one_vote_per_term.voted(id, reply.term, to));
-                self.checkers.elected_by_majority.voted(id, reply.term, to);
+                self.observe_visible_vote(id, reply.term, to);
             }
             Message::Raft(raft::Message::Vote(ask)) => {
                 verify!(self: promises_wait::votes(durable, id, ask.term, id));
@@ -301,12 +298,8 @@ impl Simulation {
         self.marks.hit(Mark::Detour);
         let host = &self.hosts[index];
         let process = host.process.as_ref()?;
-        let (now, interval) = (
-            process.clock.at(self.now),
-            host.config.health.route_interval,
-        );
-        let boot = process.node.view().me();
-        verify!(self: routes_are_steady.chosen(boot, to, now, interval));
+        let (me, now) = (process.node.view().me(), process.clock.at(self.now));
+        verify!(self: routes_are_steady.chosen(me, to, now, host.config.health.route_interval));
         Some(())
     }
 
@@ -353,6 +346,12 @@ impl Simulation {
             verify!(self: exchange_is_full::check(self.hosts[index].id, to, &sent, &known));
         }
         Some(())
+    }
+
+    /// Shows the checkers a vote whose reply has left, or whose record is durable.
+    pub(super) fn observe_visible_vote(&mut self, voter: NodeId, term: Term, to: NodeId) {
+        self.checkers.elected_by_majority.voted(voter, term, to);
+        verify!(self: one_vote_per_term.voted(voter, term, to));
     }
 
     /// Checks a vote or pre-vote that the node granted in this step.
@@ -424,9 +423,8 @@ impl Simulation {
         }
         let (term, checkers) = (soft_state.term, &self.checkers);
         if (before.soft_state.role, before.soft_state.term) != (Role::Leader, term) {
-            let elected = checkers
-                .elected_by_majority
-                .leads(id, term, &process.voters);
+            let voters = &process.voters;
+            let elected = checkers.elected_by_majority.leads(id, term, voters);
             let waited = promises_wait::votes(&checkers.durable_state, id, term, id);
             let (of, at) = checkers.snapshots_match_the_log.last();
             let holds = at <= raft.base() || raft.term_at(at) == Some(of);
