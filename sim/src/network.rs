@@ -325,7 +325,7 @@ pub struct End {
     pub dialed: Option<SocketAddr>,
     /// The node gets `DialFailed` if the handshake fails.
     pub is_solicited: bool,
-    /// The heap entry armed for the link's deadline.
+    /// The time of the queued tick for the link's deadline, or `u64::MAX`.
     pub armed: u64,
     /// Its machine vanished; nobody closed it.
     pub is_abandoned: bool,

@@ -251,7 +251,7 @@ impl Simulation {
         {
             verify!(self: no_stale_epoch_write.refused_at(index, client_id, asked.request));
         }
-        let ending = match *answer {
+        let outcome = match *answer {
             Ok(Answer::Applied {
                 index,
                 outcome: Ok(Effect::Written { .. }),
@@ -297,7 +297,7 @@ impl Simulation {
                 return self.verify("acknowledged_survive", Err(what));
             }
         };
-        let wait = self.clients.answered(asked.client, ending);
+        let wait = self.clients.answered(asked.client, outcome);
         self.schedule_client(asked.client, wait);
     }
 

@@ -26,12 +26,14 @@ use crate::host_state::HostState;
 use crate::plan::{Crash, Plan};
 use crate::scenario;
 
+/// A slow process with more waiting work than this cannot be expected to answer in time.
 const BEHIND_NS: u64 = 500_000_000;
 
 /// A running process.
 pub(super) struct Process {
     pub(super) node: Node,
     pub(super) clock: Clock,
+    /// The node has reported `Started`.
     pub(super) started: bool,
     /// The node was asked to leave and has not announced it yet.
     pub(super) is_leaving: bool,
@@ -48,9 +50,10 @@ pub(super) struct Process {
     /// Shared by its links and sessions.
     pub(super) transport: Arc<transport::Config>,
     pub(super) sessions: Sessions,
-    pub(super) process_workload: ProcessWorkload,
+    pub(super) workload: ProcessWorkload,
     /// All dials of this boot, each with the time at which it times out.
     pub(super) dials: Vec<(PendingDial, u64)>,
+    /// The node's term, role and leader when a checker last saw them.
     pub(super) soft_state: SoftState,
     /// The time of the last message from each peer.
     pub(super) contacts: IdMap<NodeId, u64>,
@@ -124,11 +127,15 @@ pub(super) enum Condition {
 }
 
 /// A machine: it keeps its disk when its process ends.
+///
+/// A field that ends in `_by` holds the index of the last fault of that kind. Only the end of that
+/// fault undoes the effect.
 pub(super) struct Host {
     pub(super) id: NodeId,
     pub(super) config: ValidConfig,
     pub(super) seed: Seed,
     pub(super) process: Option<Process>,
+    /// How many processes have started on it.
     pub(super) boot: u64,
     /// The next start uses the oldest build.
     pub(super) is_older: bool,
@@ -136,11 +143,13 @@ pub(super) struct Host {
     /// The application state that the host has persisted, if any.
     pub(super) kept_state: Option<Vec<u8>>,
     pub(super) account: Account,
+    /// How its process will end, once the crash point is reached.
     pub(super) pending_crash: Option<Crash>,
     pub(super) paused: bool,
-    /// The index of the fault that paused it.
     pub(super) paused_by: usize,
+    /// The events that wait for the end of the pause.
     pub(super) backlog: Vec<Due>,
+    /// The commands that wait for the end of the pause.
     pub(super) commands: Vec<(Ticket, Command)>,
     pub(super) condition: Condition,
     /// The number of address changes.
@@ -150,6 +159,7 @@ pub(super) struct Host {
     /// The CPU time per event; 0 unless the CPU is slowed.
     pub(super) step_ns: u64,
     pub(super) cpu_slowed_by: usize,
+    /// When the slow CPU is done with its current event.
     pub(super) busy_until: u64,
     /// Events that wait for the slow CPU.
     pub(super) waiting: VecDeque<Due>,
@@ -161,11 +171,12 @@ pub(super) struct Host {
     pub(super) stalled_by: usize,
     /// Counts the syncs that have begun.
     pub(super) syncs: u64,
+    /// The sync in progress is due, and the stall holds it back.
     pub(super) is_sync_held: bool,
     /// The next sync fails.
     pub(super) is_disk_failing: bool,
+    /// The time that a fault adds to each sync.
     pub(super) slow_sync_ns: u64,
-    /// The index of the fault that slowed its disk.
     pub(super) slowed_by: usize,
 }
 
@@ -216,6 +227,7 @@ impl Host {
     }
 }
 
+/// The host of a node, before its first process starts.
 pub(super) fn host(plan: &Plan, seed: &Seed, node: u64) -> Host {
     let config = match scenario::config(plan, node, 0) {
         Ok(config) => config,

@@ -252,7 +252,7 @@ impl Simulation {
         let spec = self.plan.workload.senders?;
         let state = &mut self.hosts[host];
         let process = state.process.as_mut()?;
-        let (me, own) = (process.node.view().me(), &mut process.process_workload);
+        let (me, own) = (process.node.view().me(), &mut process.workload);
         Some(EndpointContext {
             now: self.now,
             local: process.clock.at(self.now),
@@ -290,14 +290,14 @@ impl Simulation {
         self.push_for(host, self.now + pause, ProcessDue::Workload);
         let senders = usize::try_from(spec.per_node).unwrap_or(1);
         if let Some(process) = self.hosts[host].process.as_mut() {
-            let own = &mut process.process_workload;
+            let own = &mut process.workload;
             own.senders.resize(senders, Sender::default());
         }
         for sender in 0..senders {
             self.send_next(&spec, host, sender);
         }
         let process = self.hosts[host].process.as_ref();
-        let endpoints = process.map(|it| it.process_workload.endpoints.keys().copied());
+        let endpoints = process.map(|it| it.workload.endpoints.keys().copied());
         let endpoints: Vec<usize> = endpoints.into_iter().flatten().collect();
         for to in endpoints {
             if let Some(mut context) = self.endpoint_context(host, to) {
@@ -314,7 +314,7 @@ impl Simulation {
         let Some(process) = self.hosts[host].process.as_mut() else {
             return;
         };
-        let own = &mut process.process_workload.senders[sender];
+        let own = &mut process.workload.senders[sender];
         let is_done = spec.sends > 0 && own.sends >= spec.sends;
         if own.waiting > 0 || is_done || hosts < 2 {
             return;
@@ -322,7 +322,7 @@ impl Simulation {
         own.sends += 1;
         // One large send at a time is enough to fill a connection.
         let spec = Senders {
-            large_permille: match process.process_workload.large.is_empty() {
+            large_permille: match process.workload.large.is_empty() {
                 true => spec.large_permille,
                 false => 0,
             },
@@ -410,7 +410,7 @@ impl Simulation {
     /// Whether the other host is slow to read what this one sends of a class.
     fn is_slow_reader(&self, host: usize, to: usize, class: Priority) -> bool {
         let process = self.hosts[to].process.as_ref();
-        let endpoint = process.and_then(|process| process.process_workload.endpoints.get(&host));
+        let endpoint = process.and_then(|process| process.workload.endpoints.get(&host));
         endpoint.is_some_and(|endpoint| endpoint.inboxes[class.index()].is_slow(self.now))
     }
 

@@ -121,6 +121,7 @@ pub(crate) struct Simulation {
     plan_events: Vec<Option<usize>>,
     plan: Plan,
     hosts: Vec<Host>,
+    /// All connections of the run; `None` once both ends are closed.
     conns: Vec<Option<Box<Conn>>>,
     network: Network,
     /// Draws sync times, torn writes and flipped bits.
@@ -156,14 +157,17 @@ pub(crate) struct Simulation {
     next_to_check: usize,
     /// The host that sends background traffic next.
     next_sender: usize,
+    /// The fields from here to `scratch` are buffers that each step uses again.
     actions: Vec<Action>,
     link_outputs: LinkOutputs,
+    /// The connection ends with messages that were submitted in this step.
     unflushed: Vec<(usize, usize)>,
     scratch: Vec<u8>,
     /// Empty buffers of segments that have arrived, the most recent last.
     spare_segments: Vec<Vec<u8>>,
     primary: RoleName,
     exclusive: RoleName,
+    /// One for each expectation of the plan.
     trackers: Vec<Tracker>,
     next_evaluation: u64,
     history: History,

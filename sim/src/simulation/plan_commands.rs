@@ -36,37 +36,37 @@ pub(super) struct CommandResult {
 }
 
 impl Simulation {
-    pub(super) fn ask(&mut self, index: usize, question: &NodeCommand, fault: usize) {
-        if let Some(why) = self.refusal_of_host(index, question) {
+    pub(super) fn ask(&mut self, index: usize, asked: &NodeCommand, fault: usize) {
+        if let Some(why) = self.refusal_of_host(index, asked) {
             return self.record_result(fault, Err(why));
         }
-        if let NodeCommand::Grant(role, _, epoch) | NodeCommand::Release(role, epoch) = question {
+        if let NodeCommand::Grant(role, _, epoch) | NodeCommand::Release(role, epoch) = asked {
             let role = self.role_of(role);
             self.checkers.roles_stay.asked(&role);
             if role == self.exclusive {
                 self.end_work(&role, self.expected_epoch(index, &role, *epoch));
             }
         }
-        if let (NodeCommand::Leave, Some(process)) = (question, &mut self.hosts[index].process) {
+        if let (NodeCommand::Leave, Some(process)) = (asked, &mut self.hosts[index].process) {
             process.is_leaving = true;
         }
-        if let NodeCommand::Drain = question {
+        if let NodeCommand::Drain = asked {
             self.checkers.drains(self.hosts[index].id);
-        } else if let NodeCommand::PausePlacement(lasts) = question {
+        } else if let NodeCommand::PausePlacement(lasts) = asked {
             self.checkers.pauses(lasts.ns());
         }
         let ticket = Ticket(TICKETS | fault as u64);
-        let command = self.command_of(index, question);
+        let command = self.command_of(index, asked);
         self.command(index, ticket, command);
     }
 
     /// Why the runtime would refuse a command before its node gets it. Like `switch_over`, it does
     /// not move an exclusive role on which another node may still act; the holder hands it over.
-    pub(super) fn refusal_of_host(&self, index: usize, question: &NodeCommand) -> Option<String> {
+    pub(super) fn refusal_of_host(&self, index: usize, asked: &NodeCommand) -> Option<String> {
         let Some(view) = self.hosts[index].view() else {
             return Some("the process does not run".to_string());
         };
-        let NodeCommand::Grant(role, _, named) = question else {
+        let NodeCommand::Grant(role, _, named) = asked else {
             return None;
         };
         let (role, state) = (self.role_of(role), view.control().state());
@@ -98,13 +98,13 @@ impl Simulation {
         }
     }
 
-    fn command_of(&self, index: usize, question: &NodeCommand) -> Command {
+    fn command_of(&self, index: usize, asked: &NodeCommand) -> Command {
         let change = |change| proposal(control::Command::ChangeVoters(change));
         let place = |command| proposal(control::Command::Placement(command));
         let peer = self.peer_known_to(index, self.hosts[index].id);
         let id = |number: &u64| NodeId(*number);
         let bytes = |text: &str| Payload::copy_from(text.as_bytes());
-        match question {
+        match asked {
             NodeCommand::Leave => Command::Leave,
             NodeCommand::Transfer(to) => Command::TransferLeadership { to: to.map(NodeId) },
             NodeCommand::AddVoter(node) => change(VoterChange::add(id(node))),

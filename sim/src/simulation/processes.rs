@@ -95,7 +95,7 @@ impl Simulation {
             open_links: BTreeSet::new(),
             transport: Arc::new(start.config.transport.clone()),
             sessions: Sessions::default(),
-            process_workload: ProcessWorkload::default(),
+            workload: ProcessWorkload::default(),
             dials: Vec::new(),
             soft_state,
             contacts: IdMap::default(),

@@ -74,8 +74,8 @@ impl Simulation {
             (_, &[host]) if needs_start && self.hosts[host].condition == Condition::Absent => {
                 Some(format!("{} has not started", self.hosts[host].id))
             }
-            (Fault::Ask(_, question), &[host]) => {
-                let refusal = self.refusal_of_host(host, question);
+            (Fault::Ask(_, asked), &[host]) => {
+                let refusal = self.refusal_of_host(host, asked);
                 refusal.map(|why| format!("refused: {why}"))
             }
             (Fault::Ask(..), []) => Some("there is no such node now".to_string()),
