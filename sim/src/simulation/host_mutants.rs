@@ -84,7 +84,9 @@ pub(crate) enum HostFault {
     /// Alters the actions of a step.
     AltersActions(fn(&mut Vec<Action>)),
     /// Alters what a connection delivers to the application.
-    AltersDelivered(fn(&mut Vec<LinkOutput>)),
+    AltersDelivered(fn(&mut LinkOutput)),
+    /// Drops the selected outputs of a connection before the application gets them.
+    DropsDelivered(fn(&LinkOutput) -> bool),
     /// Makes up the decisions about transactions instead of asking the log.
     Decides(fn(&TransactionCommand) -> Option<Vec<Decision>>),
 }
@@ -406,29 +408,23 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "loses-silently",
         "A sender does not learn that its session was lost.",
-        HostFault::AltersDelivered(|outputs| {
-            outputs.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Unknown)));
-        }),
+        HostFault::DropsDelivered(|it| matches!(it, LinkOutput::Ended(_, Outcome::Unknown))),
     ),
     (
         "denies-arrival",
         "A message that a lost session had in flight is reported as undelivered.",
-        HostFault::AltersDelivered(|outputs| {
-            for output in outputs {
-                if let LinkOutput::Ended(_, outcome @ Outcome::Unknown) = output {
-                    *outcome = Outcome::Undelivered;
-                }
+        HostFault::AltersDelivered(|output| {
+            if let LinkOutput::Ended(_, outcome @ Outcome::Unknown) = output {
+                *outcome = Outcome::Undelivered;
             }
         }),
     ),
     (
         "delivers-bytes-twice",
         "A connection delivers bytes of a stream twice.",
-        HostFault::AltersDelivered(|outputs| {
-            for output in outputs {
-                if let LinkOutput::Session(SessionOutput::Data { bytes, .. }) = output {
-                    bytes.extend_from_within(..);
-                }
+        HostFault::AltersDelivered(|output| {
+            if let LinkOutput::Session(SessionOutput::Data { bytes, .. }) = output {
+                bytes.extend_from_within(..);
             }
         }),
     ),
@@ -610,43 +606,35 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "acks-before-delivery",
         "A connection acknowledges one message more than it has delivered.",
-        HostFault::AltersDelivered(|outputs| {
-            for output in outputs {
-                if let LinkOutput::Session(SessionOutput::Acked { number, .. }) = output {
-                    *number += 1;
-                }
+        HostFault::AltersDelivered(|output| {
+            if let LinkOutput::Session(SessionOutput::Acked { number, .. }) = output {
+                *number += 1;
             }
         }),
     ),
     (
         "closes-silently",
         "A sender does not learn that the other host has all of its message or stream.",
-        HostFault::AltersDelivered(|outputs| {
-            outputs.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Delivered)));
-        }),
+        HostFault::DropsDelivered(|it| matches!(it, LinkOutput::Ended(_, Outcome::Delivered))),
     ),
     (
         "refuses-silently",
         "A refused stream is reported as delivered.",
-        HostFault::AltersDelivered(|outputs| {
-            for output in outputs {
-                if let LinkOutput::Ended(_, outcome @ Outcome::Refused) = output {
-                    *outcome = Outcome::Delivered;
-                }
+        HostFault::AltersDelivered(|output| {
+            if let LinkOutput::Ended(_, outcome @ Outcome::Refused) = output {
+                *outcome = Outcome::Delivered;
             }
         }),
     ),
     (
         "copy-drops-session-state",
         "A backup keeps the replies of a session, but not its state.",
-        HostFault::AltersDelivered(|outputs| {
-            for output in outputs {
-                if let LinkOutput::Service(message) = output
-                    && let Session(sessions::Message::Copy { record, .. }) = &mut **message
-                    && let Some(record) = record
-                {
-                    record.state = Payload::default();
-                }
+        HostFault::AltersDelivered(|output| {
+            if let LinkOutput::Service(message) = output
+                && let Session(sessions::Message::Copy { record, .. }) = &mut **message
+                && let Some(record) = record
+            {
+                record.state = Payload::default();
             }
         }),
     ),

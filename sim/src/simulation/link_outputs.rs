@@ -210,7 +210,9 @@ impl Simulation {
     ) {
         let ((host, _, peer), _) = current.outward;
         if let Some(HostFault::AltersDelivered(alter)) = self.host_fault {
-            alter(outputs);
+            outputs.iter_mut().for_each(alter);
+        } else if let Some(HostFault::DropsDelivered(drops)) = self.host_fault {
+            outputs.retain(|it| !drops(it));
         }
         for output in outputs.drain(..) {
             match output {
