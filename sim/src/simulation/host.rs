@@ -128,8 +128,8 @@ pub(super) enum Condition {
 
 /// A machine: it keeps its disk when its process ends.
 ///
-/// A field that ends in `_by` holds the index of the last fault of that kind. Only the end of that
-/// fault undoes the effect.
+/// A field that ends in `_by` holds the index of the last fault of that kind. When an earlier
+/// one ends, the effect stays.
 pub(super) struct Host {
     pub(super) id: NodeId,
     pub(super) config: ValidConfig,

@@ -75,13 +75,11 @@ impl Simulation {
     }
 
     pub(super) fn on_machine_work(&mut self, index: usize, work: &MachineWork) {
-        let work = || {
-            self.do_machine_work(index, work)
-                .map_err(|it| it.to_string())
+        let verdict = match crate::panics::catch(|| self.do_machine_work(index, work)) {
+            Ok(done) => done.map_err(|error| error.to_string()),
+            Err(message) => Err(format!("the host's state panicked: {message}")),
         };
-        let verdict = crate::panics::catch(work);
-        let panicked = |message| Err(format!("the host's state panicked: {message}"));
-        self.verify("applied_once", verdict.unwrap_or_else(panicked));
+        self.verify("applied_once", verdict);
     }
 
     fn do_machine_work(&mut self, index: usize, work: &MachineWork) -> Result<(), Box<dyn Error>> {

@@ -105,10 +105,8 @@ impl Simulation {
     fn transfer_targets_of(&self, witness: NodeId, witnesses: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let from = Host::index_of(witness);
         let runs = |index: usize| {
-            self.hosts
-                .get(index)
-                .filter(|it| !it.is_behind())?
-                .running()
+            let host = self.hosts.get(index)?;
+            host.running().filter(|_| !host.is_behind())
         };
         let leads = |it: &&Process| it.soft_state.role == Role::Leader;
         let Some(leader) = runs(from).filter(leads) else {

@@ -188,9 +188,8 @@ impl Simulation {
             return;
         }
         let disk = self.plan.disk;
-        let nanos = self
-            .disk_random
-            .within(disk.sync_min.ns()..=disk.sync_max.ns());
+        let range = disk.sync_min.ns()..=disk.sync_max.ns();
+        let nanos = self.disk_random.within(range);
         let (host, now) = (&mut self.hosts[index], self.now);
         host.syncs += 1;
         let sync = host.syncs;
