@@ -99,8 +99,8 @@ pub struct Setting {
     pub node: Option<u64>,
 }
 
-/// The quality of a directed link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The quality of a directed link. The default is a perfect link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quality {
     /// The shortest time a segment takes.
     pub latency_min: Span,
@@ -249,6 +249,11 @@ pub enum Who {
     Role(RaftRole),
 }
 
+impl Who {
+    /// The node that leads when the fault is injected.
+    pub const LEADER: Who = Who::Role(RaftRole::Leader);
+}
+
 /// A Raft role by which a plan can refer to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RaftRole {
@@ -281,6 +286,18 @@ pub struct NetworkLinks {
 }
 
 impl NetworkLinks {
+    /// The links from one set of nodes to another.
+    pub(crate) fn one_way(from: Vec<Who>, to: Vec<Who>) -> NetworkLinks {
+        let both = false;
+        NetworkLinks { from, to, both }
+    }
+
+    /// The links between two sets of nodes, in both directions.
+    pub(crate) fn between(from: Vec<Who>, to: Vec<Who>) -> NetworkLinks {
+        let both = true;
+        NetworkLinks { from, to, both }
+    }
+
     /// Removes the named nodes that `keep` refuses. Returns false if a side has lost all of its
     /// nodes: left empty, it would stand for every node.
     pub fn retain(&mut self, mut keep: impl FnMut(&mut Who) -> bool) -> bool {
@@ -353,13 +370,7 @@ impl Plan {
             network: Quality {
                 latency_min: Span::from_us(200),
                 latency_max: Span::from_ms(1),
-                delay: Span::ZERO,
-                loss_permille: 0,
-                duplication_permille: 0,
-                reordering_permille: 0,
-                spike_permille: 0,
-                spike: Span::ZERO,
-                bandwidth: 0,
+                ..Quality::default()
             },
             link_profiles: Vec::new(),
             disk: Disk {
@@ -393,7 +404,7 @@ impl Plan {
         let quiet = Quality {
             latency_min: network.latency_min,
             latency_max: network.latency_max,
-            ..Plan::quiet("", 0, 1).network
+            ..Quality::default()
         };
         *network == quiet && network.latency_max <= CALM_LATENCY && self.link_profiles.is_empty()
     }
@@ -412,12 +423,23 @@ impl Plan {
         if self.absent.contains(&node) {
             return false;
         }
-        let mut faults: Vec<&ScheduledFault> = self.faults.iter().collect();
-        faults.sort_by_key(|scheduled| scheduled.at);
-        let first = faults
-            .into_iter()
-            .find(|it| it.fault.needs_process_of(node));
+        let own = self
+            .faults
+            .iter()
+            .filter(|it| it.fault.needs_process_of(node));
+        let first = own.min_by_key(|it| it.at);
         !first.is_some_and(|first| matches!(first.fault, Fault::Join(_)))
+    }
+
+    /// Whether a join names this node.
+    pub(crate) fn has_join(&self, node: u64) -> bool {
+        let join = Fault::Join(Who::Node(node));
+        self.faults.iter().any(|it| it.fault == join)
+    }
+
+    /// Whether this key of the configuration is set, for one node or for all.
+    pub(crate) fn is_set(&self, key: &str) -> bool {
+        self.settings.iter().any(|it| it.key == key)
     }
 
     /// Sets a key of the configuration, of one node or of all.

@@ -82,10 +82,8 @@ impl Draft {
                     && let Some(restart) = crash.restart.map(|delay| scheduled.at.plus(delay))
                     && restart >= self.plan.end
                 {
-                    self.plan.end = restart
-                        .plus(AFTER_LAST_EVENT)
-                        .min(END_MAX)
-                        .max(self.plan.end);
+                    let later = restart.plus(AFTER_LAST_EVENT).min(END_MAX);
+                    self.plan.end = self.plan.end.max(later);
                 }
             }
             // Transactions stop early. The time after a heal is long enough for that.
@@ -244,7 +242,7 @@ impl Draft {
             }
         }
         let key = "voter_management.target";
-        if has_hostile_peers && self.plan.settings.iter().all(|it| it.key != key) {
+        if has_hostile_peers && !self.plan.is_set(key) {
             self.plan.set(key, "0", None);
         }
     }

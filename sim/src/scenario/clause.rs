@@ -15,19 +15,16 @@ pub(super) struct Clause<'t> {
 
 impl<'t> Clause<'t> {
     /// Starts at the first token. There must be at least one.
-    #[must_use]
     pub(super) fn new(tokens: &'t [Token<'t>]) -> Clause<'t> {
         Clause { tokens, at: 0 }
     }
 
     /// The next token.
-    #[must_use]
     pub(super) fn peek(&self) -> Option<&'t Token<'t>> {
         self.tokens.get(self.at)
     }
 
     /// The tokens that are not taken yet.
-    #[must_use]
     pub(super) fn rest(&self) -> &'t [Token<'t>] {
         &self.tokens[self.at..]
     }
@@ -40,7 +37,6 @@ impl<'t> Clause<'t> {
     }
 
     /// The text of the next token, unless it is quoted.
-    #[must_use]
     pub(super) fn word(&self) -> Option<&'t str> {
         let token = self.peek()?;
         (token.kind != Kind::Quoted).then_some(token.text)
@@ -71,6 +67,15 @@ impl<'t> Clause<'t> {
         found.map(|(_, value)| value)
     }
 
+    /// If `word` comes next, takes it and parses what follows it with `read`.
+    pub(super) fn after<T>(
+        &mut self,
+        word: &str,
+        read: impl FnOnce(&mut Self) -> Parsed<T>,
+    ) -> Parsed<Option<T>> {
+        self.eat(word).then(|| read(self)).transpose()
+    }
+
     /// Takes the next word and converts it with `read`.
     ///
     /// # Errors
@@ -88,13 +93,10 @@ impl<'t> Clause<'t> {
     /// # Errors
     /// It is another one, or missing.
     pub(super) fn one_of(&mut self, what: &str, words: &'static str) -> Parsed<&'static str> {
-        match self.word().and_then(|word| known(word, words)) {
-            Some(word) => {
-                self.at += 1;
-                Ok(word)
-            }
-            None => Err(self.unknown(what, words)),
-        }
+        let word = self.word().and_then(|word| known(word, words));
+        let word = word.ok_or_else(|| self.unknown(what, words))?;
+        self.at += 1;
+        Ok(word)
     }
 
     /// Takes the next token, which must be `word`.
@@ -109,7 +111,6 @@ impl<'t> Clause<'t> {
     }
 
     /// The place of the next token, or the place just after the last one.
-    #[must_use]
     pub(super) fn place(&self) -> Place {
         match (self.peek(), self.tokens.last()) {
             (Some(token), _) => token.place,
@@ -123,14 +124,17 @@ impl<'t> Clause<'t> {
     }
 
     /// The place of the token that was taken last.
-    #[must_use]
     pub(super) fn last_place(&self) -> Place {
         let taken = self.at.checked_sub(1).and_then(|at| self.tokens.get(at));
         taken.map_or(self.place(), |token| token.place)
     }
 
+    /// A problem with the token that was taken last.
+    pub(super) fn rejected(&self, what: impl Into<String>) -> Problem {
+        self.last_place().problem(what)
+    }
+
     /// A problem with the next token.
-    #[must_use]
     pub(super) fn problem(&self, what: &str) -> Problem {
         let what = match self.peek() {
             Some(token) => format!("{what}, found `{}`", excerpt(token.text)),
@@ -140,7 +144,6 @@ impl<'t> Clause<'t> {
     }
 
     /// A problem with the next token, which is none of these words.
-    #[must_use]
     pub(super) fn unknown(&self, what: &str, words: &str) -> Problem {
         let near = self.word().and_then(|word| nearest(word, words.split(' ')));
         let mut problem = self.problem(&format!("expected {what}"));
@@ -177,7 +180,6 @@ pub(super) fn known(word: &str, words: &'static str) -> Option<&'static str> {
 const EXCERPT_CHARS_MAX: usize = 40;
 
 /// Escapes and truncates a word to quote it in a problem.
-#[must_use]
 pub(super) fn excerpt(text: &str) -> String {
     let mut short: String = text
         .chars()

@@ -19,9 +19,10 @@ impl Draft {
     /// Parses the command that follows `ask NODE`.
     pub(super) fn command(&mut self, clause: &mut Clause<'_>) -> Parsed<NodeCommand> {
         let key = |clause: &mut Clause<'_>| values::name(clause, "a key", 128);
+        let value = |clause: &mut Clause<'_>| values::name(clause, "a value", 200);
         Ok(match clause.one_of("a command", COMMANDS)? {
             "leave" => NodeCommand::Leave,
-            "transfer" => NodeCommand::Transfer(self.target(clause)?),
+            "transfer" => NodeCommand::Transfer(clause.after("to", |it| self.numbered(it))?),
             "add-voter" => NodeCommand::AddVoter(self.numbered(clause)?),
             "remove-voter" => NodeCommand::RemoveVoter(self.numbered(clause)?),
             "remove-node" => NodeCommand::RemoveNode(self.numbered(clause)?),
@@ -36,18 +37,12 @@ impl Draft {
             "grant" => {
                 let role = role(clause)?;
                 clause.require("to")?;
-                let to = self.numbered(clause)?;
-                NodeCommand::Grant(role, to, under(clause)?)
+                NodeCommand::Grant(role, self.numbered(clause)?, clause.after("under", epoch)?)
             }
-            "release" => NodeCommand::Release(role(clause)?, under(clause)?),
+            "release" => NodeCommand::Release(role(clause)?, clause.after("under", epoch)?),
             "read" => NodeCommand::Read(key(clause)?),
             "write" => {
-                let (key, value) = (key(clause)?, values::name(clause, "a value", 200)?);
-                let version = clause.eat("if").then(|| {
-                    clause.require("version")?;
-                    values::number(clause, "a version", 0, u64::MAX)
-                });
-                NodeCommand::Write(key, value, version.transpose()?)
+                NodeCommand::Write(key(clause)?, value(clause)?, clause.after("if", version)?)
             }
             "rolling-restart" => NodeCommand::RollingRestart,
             "pause-placement" => NodeCommand::PausePlacement(values::span(clause)?),
@@ -55,9 +50,7 @@ impl Draft {
             "drain" => NodeCommand::Drain,
             "end-drain" => NodeCommand::EndDrain,
             "barrier" => NodeCommand::Barrier,
-            "set-state" => {
-                NodeCommand::SetState(key(clause)?, values::name(clause, "a value", 200)?)
-            }
+            "set-state" => NodeCommand::SetState(key(clause)?, value(clause)?),
             "delete-state" => NodeCommand::DeleteState(key(clause)?),
             _ => NodeCommand::ReadState(key(clause)?),
         })
@@ -68,24 +61,21 @@ fn role(clause: &mut Clause<'_>) -> Parsed<String> {
     let role = values::name(clause, "a role", 63)?;
     match RoleName::new(&role) {
         Ok(_) => Ok(role),
-        Err(error) => Err(clause.last_place().problem(error.to_string())),
+        Err(error) => Err(clause.rejected(error.to_string())),
     }
 }
 
-/// Parses an optional `under e7`: the epoch at which the caller expects the role to be.
-fn under(clause: &mut Clause<'_>) -> Parsed<Option<u64>> {
-    if !clause.eat("under") {
-        return Ok(None);
-    }
-    let epoch = values::name(clause, "an epoch such as e7", 21)?;
-    match epoch.strip_prefix('e').map(str::parse) {
-        Some(Ok(epoch)) => Ok(Some(epoch)),
-        Some(Err(_)) | None => {
-            let place = clause.last_place();
-            let what = format!("expected an epoch such as e7, found `{epoch}`");
-            Err(place.problem(what))
-        }
-    }
+/// `e7`: the epoch at which the caller expects a role to be.
+fn epoch(clause: &mut Clause<'_>) -> Parsed<u64> {
+    let word = values::name(clause, "an epoch such as e7", 21)?;
+    let epoch = word.strip_prefix('e').and_then(|it| it.parse().ok());
+    epoch.ok_or_else(|| clause.rejected(format!("expected an epoch such as e7, found `{word}`")))
+}
+
+/// `version 3`: the version that the caller expects a register to have.
+fn version(clause: &mut Clause<'_>) -> Parsed<u64> {
+    clause.require("version")?;
+    values::number(clause, "a version", 0, u64::MAX)
 }
 
 impl fmt::Display for NodeCommand {

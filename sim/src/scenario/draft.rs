@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::seed::{Random, Seed, Stream};
 
-use super::clause::Parsed;
+use super::clause::{Clause, Parsed};
 use super::problem::{Place, Problem};
-use super::values::Drawn;
+use super::values::{self, Drawn};
 use super::{FAULTS_MAX, Seeds};
 use crate::plan::{Fault, Plan, ScheduledFault};
 use crate::span::Span;
@@ -61,15 +61,25 @@ impl Draft {
 
     /// Records a keyword, and rejects it if it appeared before.
     pub(super) fn declare_once(&mut self, word: &'static str, place: Place) -> Parsed<()> {
-        match self.declared.get(word) {
-            Some(first) => {
-                Err(place.problem(format!("`{word}` was given in line {} already", first.line)))
-            }
-            None => {
-                self.declared.insert(word, place);
-                Ok(())
-            }
+        if let Some(Place { line, .. }) = self.declared.get(word) {
+            return Err(place.problem(format!("`{word}` was given in line {line} already")));
         }
+        self.declared.insert(word, place);
+        Ok(())
+    }
+
+    /// Parses a duration, or a window and draws from it.
+    pub(super) fn window(&mut self, clause: &mut Clause<'_>) -> Parsed<Drawn> {
+        let low = values::span(clause)?;
+        Ok(match values::window_end(clause, "window", low)? {
+            Some(high) => Drawn::from(low, high, &mut self.random),
+            None => Drawn::fixed(low),
+        })
+    }
+
+    /// Like [`Draft::window`], where only the drawn value matters.
+    pub(super) fn span(&mut self, clause: &mut Clause<'_>) -> Parsed<Span> {
+        Ok(self.window(clause)?.value)
     }
 
     /// Makes the default end of the run lie after `at`.

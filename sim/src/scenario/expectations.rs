@@ -95,14 +95,8 @@ impl Draft {
             }
             "leader" => Claim::Leader(None),
             "no" => return self.negated_claim(clause),
-            "same" => {
-                clause.require("leader")?;
-                Claim::SameLeader
-            }
-            "new" => {
-                clause.require("leader")?;
-                Claim::NewLeader
-            }
+            "same" => clause.require("leader").map(|()| Claim::SameLeader)?,
+            "new" => clause.require("leader").map(|()| Claim::NewLeader)?,
             "acknowledged" if clause.eat("lost") => counted(Count::Lost, clause)?,
             "lost" => counted(Count::Lost, clause)?,
             "acknowledged" => {
@@ -118,10 +112,8 @@ impl Draft {
                 let tail = clause.word().and_then(|word| known(word, TAIL));
                 let is_why = clause.peek().is_some() && tail.is_none();
                 let _ = clause.eat("as") || clause.eat("because");
-                let why = is_why
-                    .then(|| values::name(clause, "a reason", 80))
-                    .transpose()?;
-                Claim::Refused(why)
+                let why = is_why.then(|| values::name(clause, "a reason", 80));
+                Claim::Refused(why.transpose()?)
             }
             "answered" => Claim::Answered,
             "terms" if clause.eat("led") => counted(Count::Leaders, clause)?,
@@ -175,11 +167,7 @@ impl Draft {
             "death" | "deaths" => State::Dead,
             _ => State::Suspect,
         };
-        let of = if clause.eat("of") {
-            Some(self.one_node(clause)?)
-        } else {
-            None
-        };
+        let of = clause.after("of", |it| self.one_node(it))?;
         Ok(Claim::Never(belief, of))
     }
 }

@@ -74,17 +74,11 @@ pub(super) fn line(number: usize, text: &str) -> Result<Vec<Token<'_>>, Problem>
 
 /// The length in bytes of the word that `text` starts with.
 fn word_len(text: &str) -> usize {
-    let ends = |(at, c): &(usize, char)| {
-        c.is_whitespace()
-            || matches!(c, ',' | '"' | '#')
-            || SYMBOLS
-                .into_iter()
-                .any(|symbol| text[*at..].starts_with(symbol))
-    };
-    text.char_indices()
-        .find(ends)
-        .map_or(text.len(), |(at, _)| at)
-        .max(text.chars().next().map_or(0, char::len_utf8))
+    let is_symbol = |at: usize| SYMBOLS.iter().any(|it| text[at..].starts_with(it));
+    let ends = |c: char| c.is_whitespace() || matches!(c, ',' | '"' | '#');
+    let mut chars = text.char_indices();
+    let end = chars.find(|(at, c)| ends(*c) || is_symbol(*at));
+    end.map_or(text.len(), |(at, _)| at)
 }
 
 #[cfg(test)]

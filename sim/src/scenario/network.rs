@@ -1,8 +1,7 @@
 //! Parses the properties of network links: `latency 40ms jitter 10ms loss 1%`.
 
-use quorate_core::seed::Random;
-
 use super::clause::{Clause, Parsed, known};
+use super::draft::Draft;
 use super::values;
 use crate::plan::Change;
 use crate::span::Span;
@@ -16,41 +15,45 @@ pub(super) fn is_property(word: &str) -> bool {
     known(word, PROPERTIES).is_some()
 }
 
-/// One or more properties with their values.
-pub(super) fn change(clause: &mut Clause<'_>, random: &mut Random) -> Parsed<Change> {
-    let mut change = Change::default();
-    loop {
-        let property = clause.one_of("a property of the network", PROPERTIES)?;
-        read(property, clause, random, &mut change)?;
-        if !clause.word().is_some_and(is_property) {
-            return Ok(change);
+impl Draft {
+    /// One or more properties with their values.
+    pub(super) fn change(&mut self, clause: &mut Clause<'_>) -> Parsed<Change> {
+        let mut change = Change::default();
+        loop {
+            let property = clause.one_of("a property of the network", PROPERTIES)?;
+            self.property(property, clause, &mut change)?;
+            if !clause.word().is_some_and(is_property) {
+                return Ok(change);
+            }
         }
     }
-}
 
-/// The value of one property.
-pub(super) fn read(
-    property: &str,
-    clause: &mut Clause<'_>,
-    random: &mut Random,
-    change: &mut Change,
-) -> Parsed<()> {
-    match property {
-        "latency" => change.latency = Some(latency(clause)?),
-        "delay" => change.delay = Some(values::drawn(clause, random)?.value),
-        "loss" => change.loss_permille = Some(values::permille(clause)?),
-        "duplication" | "duplicate" => {
-            change.duplication_permille = Some(values::permille(clause)?);
+    /// The value of one property.
+    pub(super) fn property(
+        &mut self,
+        name: &str,
+        clause: &mut Clause<'_>,
+        change: &mut Change,
+    ) -> Parsed<()> {
+        match name {
+            "latency" => change.latency = Some(latency(clause)?),
+            "delay" => change.delay = Some(self.span(clause)?),
+            "loss" => change.loss_permille = Some(values::permille(clause)?),
+            "duplication" | "duplicate" => {
+                change.duplication_permille = Some(values::permille(clause)?);
+            }
+            "reordering" | "reorder" => {
+                change.reordering_permille = Some(values::permille(clause)?)
+            }
+            "spikes" => {
+                let permille = values::permille(clause)?;
+                clause.require("of")?;
+                change.spikes = Some((permille, values::span(clause)?));
+            }
+            _ => change.bandwidth = Some(values::rate(clause)?),
         }
-        "reordering" | "reorder" => change.reordering_permille = Some(values::permille(clause)?),
-        "spikes" => {
-            let permille = values::permille(clause)?;
-            clause.require("of")?;
-            change.spikes = Some((permille, values::span(clause)?));
-        }
-        _ => change.bandwidth = Some(values::rate(clause)?),
+        Ok(())
     }
-    Ok(())
 }
 
 /// `200us..1ms`, or `40ms jitter 10ms`, which is `30ms..50ms`. Here the window is not drawn from:
@@ -65,9 +68,8 @@ fn latency(clause: &mut Clause<'_>) -> Parsed<(Span, Span)> {
     }
     let jitter = values::span(clause)?;
     if jitter > low {
-        let place = clause.last_place();
         let what = format!("a jitter of {jitter} exceeds the latency of {low}");
-        return Err(place.problem(what));
+        return Err(clause.rejected(what));
     }
     Ok((low.minus(jitter), low.plus(jitter)))
 }

@@ -27,6 +27,11 @@ fn numbered(word: &str) -> Option<u64> {
     is_number.then(|| digits.parse().unwrap_or(u64::MAX))
 }
 
+fn sorted(nodes: &mut [u64]) -> Vec<Who> {
+    nodes.sort_unstable();
+    nodes.iter().copied().map(Who::Node).collect()
+}
+
 impl Draft {
     /// The node of that number, which must be in the cluster.
     fn node(&self, clause: &mut Clause<'_>, number: u64) -> Parsed<Who> {
@@ -55,10 +60,7 @@ impl Draft {
     /// Parses one or more selectors, and returns their nodes without duplicates.
     pub(super) fn node_list(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
         let mut all = self.selector(clause)?;
-        while clause
-            .word()
-            .is_some_and(|word| is_name(word) && word != "rest")
-        {
+        while clause.word().is_some_and(is_name) && clause.word() != Some("rest") {
             for who in self.selector(clause)? {
                 if !all.contains(&who) {
                     all.push(who);
@@ -77,7 +79,7 @@ impl Draft {
         let numbers = |all: std::ops::RangeInclusive<u64>| all.map(Who::Node).collect();
         let place = clause.place();
         match clause.one_of("a node, such as n1", NODES)? {
-            "leader" => Ok(vec![Who::Role(RaftRole::Leader)]),
+            "leader" => Ok(vec![Who::LEADER]),
             "follower" => Ok(vec![Who::Role(RaftRole::Follower)]),
             "random" => self.random_nodes(clause),
             "voters" => Ok(numbers(1..=self.plan.voters)),
@@ -114,9 +116,7 @@ impl Draft {
             return Err(place.problem(format!("there are only {} of them", all.len())));
         }
         self.random.shuffle(&mut all);
-        all.truncate(count);
-        all.sort_unstable();
-        Ok(all.into_iter().map(Who::Node).collect())
+        Ok(sorted(&mut all[..count]))
     }
 
     /// Both sides come from one shuffle, so `minority` and `majority` of one event are disjoint.
@@ -125,14 +125,9 @@ impl Draft {
         let word = *self.minority_seed.get_or_insert_with(|| self.random.word());
         let mut random = Seed::from_number(word).stream(Stream::Workload);
         random.shuffle(&mut all);
-        let few = (all.len().saturating_sub(1)) / 2;
-        let mut side = if minority {
-            all[..few].to_vec()
-        } else {
-            all[few..].to_vec()
-        };
-        side.sort_unstable();
-        side.into_iter().map(Who::Node).collect()
+        let few = all.len().saturating_sub(1) / 2;
+        let (smaller, larger) = all.split_at_mut(few);
+        sorted(if minority { smaller } else { larger })
     }
 
     fn zone(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
@@ -146,8 +141,7 @@ impl Draft {
                 Some(near) => format!("no zone `{}`; did you mean `{near}`?", excerpt(word)),
                 None => format!("no zone `{}`", excerpt(word)),
             };
-            let place = clause.place();
-            return Err(place.problem(what));
+            return Err(clause.place().problem(what));
         }
         clause.next();
         Ok(members)
@@ -160,12 +154,8 @@ impl Draft {
         let both = match clause.word() {
             Some("<->") => true,
             Some("->") => false,
-            _ => {
-                // One side alone means all its links, in both directions.
-                let both = !from.is_empty();
-                let to = Vec::new();
-                return Ok(NetworkLinks { from, to, both });
-            }
+            _ if from.is_empty() => return Ok(NetworkLinks::default()),
+            _ => return Ok(NetworkLinks::between(from, Vec::new())),
         };
         clause.next();
         let to = self.side(clause)?;
@@ -177,12 +167,10 @@ impl Draft {
 
     /// The nodes at one end of the links. An empty list means all nodes.
     fn side(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<Who>> {
-        let is_all = clause.eat("all") || clause.eat("everyone") || clause.eat("*");
-        if is_all {
-            Ok(Vec::new())
-        } else {
-            self.node_list(clause)
+        if clause.eat("all") || clause.eat("everyone") || clause.eat("*") {
+            return Ok(Vec::new());
         }
+        self.node_list(clause)
     }
 
     /// `leader + 1 | rest`, `n1 n2 | n3 n4`, `zone a`: a single group is split from the rest.
@@ -211,29 +199,24 @@ impl Draft {
 
     fn group(&mut self, clause: &mut Clause<'_>) -> Parsed<Vec<PartitionMember>> {
         let mut members = Vec::new();
+        if clause.eat("nobody") {
+            return Ok(members);
+        }
         loop {
-            match clause.word() {
-                Some("nobody") if members.is_empty() => {
-                    clause.next();
-                    return Ok(members);
-                }
-                Some("rest") => {
-                    clause.next();
-                    members.push(PartitionMember::Rest);
-                }
-                Some("+" | "with") => {
-                    clause.next();
-                    let count = super::values::number(clause, "a number of nodes", 0, 1_000)?;
-                    let _ = clause.eat("other") || clause.eat("others");
-                    members.push(PartitionMember::Others(usize::try_from(count).unwrap_or(0)));
-                }
-                Some(word) if is_name(word) => {
-                    members.extend(self.selector(clause)?.into_iter().map(PartitionMember::One));
-                }
-                Some("|" | "vs" | "for") | None if !members.is_empty() => {
-                    return Ok(members);
-                }
-                Some(_) | None => return Err(clause.unknown("nodes of a group", NODES)),
+            if clause.eat("rest") {
+                members.push(PartitionMember::Rest);
+            } else if clause.eat("+") || clause.eat("with") {
+                let count = super::values::number(clause, "a number of nodes", 0, 1_000)?;
+                let _ = clause.eat("other") || clause.eat("others");
+                members.push(PartitionMember::Others(usize::try_from(count).unwrap_or(0)));
+            } else if clause.word().is_some_and(is_name) {
+                members.extend(self.selector(clause)?.into_iter().map(PartitionMember::One));
+            } else if !members.is_empty()
+                && matches!(clause.word(), Some("|" | "vs" | "for") | None)
+            {
+                return Ok(members);
+            } else {
+                return Err(clause.unknown("nodes of a group", NODES));
             }
         }
     }

@@ -54,9 +54,7 @@ pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
         let mut draft = Draft::new(seeds, from);
         draft.plan.seed = seed;
         draft.problems.clone_from(&problems);
-        draft
-            .declared
-            .extend(seed_place.map(|place| ("seed", place)));
+        draft.declared.extend(seed_place.map(|it| ("seed", it)));
         read_lines(draft, &lines)
     };
     let own = draw(seed);
@@ -106,10 +104,8 @@ fn is_header(line: &[Token<'_>]) -> bool {
 /// Parses the `seed` or `seeds` line, which is needed before anything is drawn.
 fn seeds(lines: &[Vec<Token<'_>>], problems: &mut Vec<Problem>) -> (Seeds, Option<Place>) {
     let mut found: (Seeds, Option<Place>) = (Seeds::one(1), None);
-    for line in lines
-        .iter()
-        .filter(|line| matches!(line[0].text, "seed" | "seeds"))
-    {
+    let is_seed = |line: &&Vec<Token<'_>>| matches!(line[0].text, "seed" | "seeds");
+    for line in lines.iter().filter(is_seed) {
         let place = line[0].place;
         let read = match found.1 {
             Some(Place { line, .. }) => {
@@ -187,23 +183,19 @@ impl Draft {
             "transactions" if clause.eat("none") => {}
             "transactions" => {
                 clause.require("every")?;
-                let every = values::drawn(&mut clause, &mut self.random)?.value;
+                let every = self.span(&mut clause)?;
                 self.plan.workload.transactions = Some(every.max(SERVICE_INTERVAL_MIN));
             }
             "sessions" => self.sessions(&mut clause)?,
-            "queries" => {
-                return Err(place.problem(format!("this build has no workload of {word}")));
-            }
+            "queries" => return Err(place.problem("this build has no workload of queries")),
             "workload" => {
-                let what =
-                    "say `clients`, `zombies`, `readers`, `messages`, `senders`, `transactions` or \
-                     `sessions`"
-                        .to_string();
+                let what = "say `clients`, `zombies`, `readers`, `messages`, `senders`, \
+                            `transactions` or `sessions`";
                 return Err(place.problem(what));
             }
             "mutant" => self.plan.mutant = Some(values::name(&mut clause, "a bug's name", 80)?),
             "attack" if clause.eat("every") => {
-                let every = values::drawn(&mut clause, &mut self.random)?.value;
+                let every = self.span(&mut clause)?;
                 self.plan.attack_interval = Some(every.max(SERVICE_INTERVAL_MIN));
             }
             "attack" => self.plan.attack = Some(attack(&mut clause)?),
@@ -223,7 +215,7 @@ impl Draft {
     /// `at 20s`, or `20s`.
     fn moment(&mut self, clause: &mut Clause<'_>) -> Parsed<Drawn> {
         let _ = clause.eat("at");
-        values::drawn(clause, &mut self.random)
+        self.window(clause)
     }
 
     /// `disk sync 1ms..4ms`.
@@ -242,11 +234,10 @@ impl Draft {
             return Ok(());
         }
         clause.require("every")?;
-        let every = values::drawn(clause, &mut self.random)?.value;
-        let place = clause.last_place();
+        let every = self.span(clause)?;
         if every < CHECK_INTERVAL || !every.ns().is_multiple_of(CHECK_INTERVAL.ns()) {
             let what = format!("messages are sent at multiples of {CHECK_INTERVAL}, or `none`");
-            return Err(place.problem(what));
+            return Err(clause.rejected(what));
         }
         self.plan.workload.messages = Some(every);
         Ok(())
@@ -255,9 +246,8 @@ impl Draft {
     fn voters(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
         let voters = values::number(clause, "a number of voters", 1, VOTERS_MAX as u64)?;
         if voters > self.plan.nodes {
-            let place = clause.last_place();
             let what = format!("{voters} voters, but only {} nodes", self.plan.nodes);
-            return Err(place.problem(what));
+            return Err(clause.rejected(what));
         }
         self.plan.voters = voters;
         Ok(())
@@ -274,9 +264,7 @@ impl Draft {
         let mut zones = Vec::new();
         while clause.peek().is_some() {
             let name = values::name(clause, "a zone", 64)?;
-            if let Err(error) = Zone::new(&name) {
-                return Err(clause.last_place().problem(error.to_string()));
-            }
+            Zone::new(&name).map_err(|error| clause.rejected(error.to_string()))?;
             zones.push(name);
         }
         let (named, nodes) = (zones.len() as u64, self.plan.nodes);
@@ -291,12 +279,11 @@ impl Draft {
     /// `network latency 1ms..2ms`, for the whole network or for the named links.
     fn network(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
         if clause.word().is_some_and(network::is_property) {
-            let change = network::change(clause, &mut self.random)?;
+            let change = self.change(clause)?;
             self.plan.network = self.plan.network.with(&change);
         } else {
-            let links = self.links(clause)?;
-            let change = network::change(clause, &mut self.random)?;
-            self.plan.link_profiles.push((links, change));
+            let profile = (self.links(clause)?, self.change(clause)?);
+            self.plan.link_profiles.push(profile);
         }
         Ok(())
     }
@@ -306,10 +293,9 @@ impl Draft {
         self.plan.workload.clients = clients(clause)?;
         while clause.peek().is_some() {
             if clause.eat("every") {
-                let pause = values::drawn(clause, &mut self.random)?.value;
-                self.plan.workload.interval = pause.max(PAUSE_MIN);
+                self.plan.workload.interval = self.span(clause)?.max(PAUSE_MIN);
             } else if clause.eat("from") {
-                self.plan.workload.begin = values::drawn(clause, &mut self.random)?.value;
+                self.plan.workload.begin = self.span(clause)?;
             } else {
                 let what = "`every` or `from` and a time, or a number of `requests`";
                 self.plan.workload.requests = values::number(clause, what, 1, 1_000_000)?;
@@ -323,8 +309,7 @@ impl Draft {
     fn readers(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
         self.plan.readers.readers = clients(clause)?;
         if clause.eat("every") {
-            let pause = values::drawn(clause, &mut self.random)?.value;
-            self.plan.readers.interval = pause.max(PAUSE_MIN);
+            self.plan.readers.interval = self.span(clause)?.max(PAUSE_MIN);
         }
         Ok(())
     }
@@ -332,11 +317,8 @@ impl Draft {
     /// `sessions 4 every 50ms`.
     fn sessions(&mut self, clause: &mut Clause<'_>) -> Parsed<()> {
         let clients = clients(clause)?;
-        let mut interval = Span::from_ms(100);
-        if clause.eat("every") {
-            interval = values::drawn(clause, &mut self.random)?.value;
-        }
-        let interval = interval.max(SERVICE_INTERVAL_MIN);
+        let every = clause.after("every", |it| self.span(it))?;
+        let interval = every.map_or(Span::from_ms(100), |it| it.max(SERVICE_INTERVAL_MIN));
         let sessions = SessionClients { clients, interval };
         self.plan.workload.sessions = (clients > 0).then_some(sessions);
         Ok(())
@@ -372,7 +354,7 @@ impl Draft {
     /// Parses the time of an event. `word` is `at`, `after` or `between`.
     fn when(&mut self, word: &str, clause: &mut Clause<'_>) -> Parsed<Drawn> {
         let place = clause.place();
-        let mut at = values::drawn(clause, &mut self.random)?;
+        let mut at = self.window(clause)?;
         if word == "after" {
             at = self.last_event.plus(at);
         }
@@ -485,5 +467,5 @@ fn attack(clause: &mut Clause<'_>) -> Parsed<String> {
         return Ok(name);
     }
     let what = format!("no attack is called `{name}`; there are {}", all.join(", "));
-    Err(clause.last_place().problem(what))
+    Err(clause.rejected(what))
 }

@@ -52,19 +52,10 @@ impl Plan {
         let (fastest, slowest) = (self.disk.sync_min, self.disk.sync_max);
         writeln!(text, "disk sync {fastest}..{slowest}")?;
         self.write_workload(text)?;
-        if let Some(mutant) = &self.mutant {
-            writeln!(text, "mutant {mutant}")?;
-        }
-        if let Some(attack) = &self.attack {
-            writeln!(text, "attack {attack}")?;
-        }
-        if let Some(every) = self.attack_interval {
-            writeln!(text, "attack every {every}")?;
-        }
-        if let Some(fingerprint) = &self.fingerprint {
-            writeln!(text, "fingerprint {fingerprint}")?;
-        }
-        Ok(())
+        write_optional(text, "mutant", self.mutant.as_ref())?;
+        write_optional(text, "attack", self.attack.as_ref())?;
+        write_optional(text, "attack every", self.attack_interval)?;
+        write_optional(text, "fingerprint", self.fingerprint.as_ref())
     }
 
     fn write_workload(&self, text: &mut String) -> fmt::Result {
@@ -84,9 +75,7 @@ impl Plan {
         if let Some(senders) = &it.senders {
             writeln!(text, "{senders}")?;
         }
-        if let Some(every) = it.transactions {
-            writeln!(text, "transactions every {every}")?;
-        }
+        write_optional(text, "transactions every", it.transactions)?;
         if let Some(sessions) = &it.sessions {
             let (clients, every) = (sessions.clients, sessions.interval);
             writeln!(text, "sessions {clients} every {every}")?;
@@ -113,11 +102,14 @@ impl Plan {
             }
             writeln!(text)?;
         }
-        if let Some(heal) = self.heal {
-            writeln!(text, "heal at {heal}")?;
-        }
+        write_optional(text, "heal at", self.heal)?;
         writeln!(text, "end at {}", self.end)
     }
+}
+
+/// Writes the line `words value`, if there is a value.
+fn write_optional(text: &mut String, words: &str, value: Option<impl Display>) -> fmt::Result {
+    value.map_or(Ok(()), |value| writeln!(text, "{words} {value}"))
 }
 
 impl Display for ScheduledFault {

@@ -97,11 +97,8 @@ impl fmt::Display for Problems {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();
         for (problem, line) in &self.all {
-            let Place {
-                line: number,
-                column,
-                width,
-            } = problem.place;
+            let Place { column, width, .. } = problem.place;
+            let number = problem.place.line;
             let _ = writeln!(text, "{}:{number}:{column}: {}", self.file, problem.what);
             let shown = line.chars().count();
             if shown == 0 || column > shown {

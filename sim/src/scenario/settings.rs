@@ -35,32 +35,25 @@ const RESERVED_KEYS: [(&str, &str); 6] = [
 impl Draft {
     /// Reads `KEY VALUE [on NODE]`.
     pub(super) fn setting(&mut self, place: Place, clause: &mut Clause<'_>) -> Parsed<()> {
-        let keys = keys(&preset(Preset::Lan, 1));
+        let example = preset(Preset::Lan, 1);
         let at = clause.place();
         let input = values::name(clause, "a key, such as raft.heartbeat_interval", 80)?;
         let _ = clause.eat("=");
-        let key = find(&input, &keys).map_err(|what| at.problem(what))?;
-        let value = match key.kind {
-            Kind::Span if input.ends_with("_ms") && !values::is_span(clause) => {
+        let (key, preset_value) = find(&input, keys(&example)).map_err(|what| at.problem(what))?;
+        let has_unit = clause.word().and_then(Span::parse).is_some();
+        let value = match preset_value {
+            Value::Object(_) if input.ends_with("_ms") && !has_unit => {
                 let ms = values::number(clause, "milliseconds", 0, 1 << 40)?;
                 Span::from_ms(ms).to_string()
             }
-            Kind::Span => values::span(clause)?.to_string(),
-            Kind::Number => values::number(clause, "a number", 0, u64::MAX)?.to_string(),
-            Kind::Bool => clause.one_of("a switch", "true false")?.to_string(),
-            Kind::Name => values::name(clause, "a name", 80)?,
+            Value::Object(_) => values::span(clause)?.to_string(),
+            Value::Number(_) => values::number(clause, "a number", 0, u64::MAX)?.to_string(),
+            Value::Bool(_) => clause.one_of("a switch", "true false")?.to_string(),
+            Value::String(_) | Value::Null | Value::Array(_) => values::name(clause, "a name", 80)?,
         };
-        let node = if clause.eat("on") {
-            Some(self.numbered(clause)?)
-        } else {
-            None
-        };
-        let setting = Setting {
-            key: key.name.clone(),
-            value,
-            node,
-        };
-        if let Err(error) = apply([&setting], &preset(Preset::Lan, 1)) {
+        let node = clause.after("on", |it| self.numbered(it))?;
+        let setting = Setting { key, value, node };
+        if let Err(error) = apply([&setting], &example) {
             return Err(at.problem(format!("`{}`: {error}", setting.key)));
         }
         let same = |it: &Setting| (&it.key, it.node) == (&setting.key, setting.node);
@@ -73,48 +66,38 @@ impl Draft {
     }
 }
 
-/// A key of the configuration.
-struct Key {
-    name: String,
-    kind: Kind,
-}
-
-/// The type of a key's value.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Span,
-    Number,
-    Bool,
-    Name,
-}
+/// A key of the configuration, and its value in a preset. The value shows the key's type; an object
+/// is a duration.
+type Key = (String, Value);
 
 fn keys(config: &Config) -> Vec<Key> {
     let mut keys = Vec::new();
     if let Ok(Value::Object(all)) = serde_json::to_value(config) {
-        let reserved = |name: &str| RESERVED_KEYS.iter().any(|(reserved, _)| *reserved == name);
-        for (name, value) in all.iter().filter(|(name, _)| !reserved(name)) {
+        for (name, value) in all.into_iter().filter(|(name, _)| reserved(name).is_none()) {
             collect(name, value, &mut keys);
         }
     }
     keys
 }
 
-fn collect(name: &str, value: &Value, keys: &mut Vec<Key>) {
-    let kind = match value {
-        Value::Object(fields) if fields.contains_key("nanos") => Kind::Span,
-        Value::Object(fields) => {
+fn collect(name: String, value: Value, keys: &mut Vec<Key>) {
+    match value {
+        Value::Object(fields) if !fields.contains_key("nanos") => {
             for (field, value) in fields {
-                collect(&format!("{name}.{field}"), value, keys);
+                collect(format!("{name}.{field}"), value, keys);
             }
-            return;
         }
-        Value::Number(_) => Kind::Number,
-        Value::Bool(_) => Kind::Bool,
-        Value::String(_) => Kind::Name,
-        Value::Null | Value::Array(_) => return,
-    };
-    let name = name.to_string();
-    keys.push(Key { name, kind });
+        Value::Object(_) | Value::Number(_) | Value::Bool(_) | Value::String(_) => {
+            keys.push((name, value))
+        }
+        Value::Null | Value::Array(_) => {}
+    }
+}
+
+/// The hint for a key that `config` may not set.
+fn reserved(name: &str) -> Option<&'static str> {
+    let found = RESERVED_KEYS.iter().find(|(key, _)| *key == name);
+    found.map(|(_, hint)| *hint)
 }
 
 /// Old prefixes of renamed keys, and their new names.
@@ -126,30 +109,27 @@ const OLD_KEYS: [(&str, &str); 3] = [
 
 /// Finds a key by its full name or by a unique prefix. The name of a duration may have the suffix
 /// `_ms`.
-fn find<'a>(input: &str, keys: &'a [Key]) -> Result<&'a Key, String> {
+fn find(input: &str, keys: Vec<Key>) -> Result<Key, String> {
     let renamed = OLD_KEYS.iter().find_map(|(old, new)| {
         let rest = input.strip_prefix(old)?;
         Some(format!("{new}{rest}"))
     });
     let input = renamed.as_deref().unwrap_or(input);
-    if let Some((_, instead)) = RESERVED_KEYS
-        .iter()
-        .find(|(reserved, _)| *reserved == input)
-    {
+    if let Some(instead) = reserved(input) {
         return Err(format!("`{input}` is no setting of a scenario: {instead}"));
     }
-    if let Some(key) = keys.iter().find(|key| key.name == input) {
-        return Ok(key);
+    if let Some(key) = keys.iter().find(|(name, _)| name == input) {
+        return Ok(key.clone());
     }
     let stem = input.strip_suffix("_ms").unwrap_or(input);
     let is_time = stem.len() < input.len();
-    let mut alike = keys.iter().filter(|key| {
-        key.name.starts_with(stem) && stem.contains('.') && (!is_time || key.kind == Kind::Span)
+    let mut alike = keys.iter().filter(|(name, value)| {
+        name.starts_with(stem) && stem.contains('.') && (!is_time || value.is_object())
     });
     if let (Some(key), None) = (alike.next(), alike.next()) {
-        return Ok(key);
+        return Ok(key.clone());
     }
-    let names: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();
+    let names: Vec<&str> = keys.iter().map(|(name, _)| name.as_str()).collect();
     let hint = match nearest(input, names.iter().copied()) {
         Some(near) => format!("did you mean `{near}`?"),
         None => format!("there are {}", names.join(", ")),
@@ -158,10 +138,7 @@ fn find<'a>(input: &str, keys: &'a [Key]) -> Result<&'a Key, String> {
 }
 
 fn preset(preset: Preset, node: u64) -> Config {
-    let name = ClusterId::new("sim");
-    let Ok(cluster) = name else {
-        unreachable!("a constant name is valid");
-    };
+    let cluster = ClusterId::new("sim").expect("a constant name is valid");
     let (node, address) = (NodeId(node), address(node, 0));
     let mut config = match preset {
         Preset::Lan => Config::lan(cluster, node, address),
@@ -195,26 +172,16 @@ pub fn config(plan: &Plan, node: u64, moves: u8) -> Result<ValidConfig, ConfigEr
     let mut config = with_settings(plan, node);
     config.address = address(node, moves);
     config.voters = (1..=plan.voters).map(NodeId).collect();
-    let zone = usize::try_from(node)
-        .ok()
-        .and_then(|node| plan.zones.get(node.wrapping_sub(1)));
+    let zone = plan.zones.get((node as usize).wrapping_sub(1));
     config.zone = zone.and_then(|zone| Zone::new(zone).ok());
-    let role = |name: &str, placement| {
-        let name = RoleName::new(name).ok()?;
-        Some(RoleSpec::new(name, placement))
+    let role = |name, placement| {
+        let name = RoleName::new(name).expect("a constant name is valid");
+        RoleSpec::new(name, placement)
     };
-    let device = role(EXCLUSIVE, Placement::Voter).map(|role| RoleSpec {
-        exclusive: true,
-        ..role
-    });
-    config.roles = [
-        role(PRIMARY, Placement::Leader),
-        role("archive", Placement::Voter),
-        device,
-    ]
-    .into_iter()
-    .flatten()
-    .collect();
+    let mut device = role(EXCLUSIVE, Placement::Voter);
+    device.exclusive = true;
+    let archive = role("archive", Placement::Voter);
+    config.roles = vec![role(PRIMARY, Placement::Leader), archive, device];
     config.validate()
 }
 

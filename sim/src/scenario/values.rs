@@ -22,7 +22,6 @@ pub(super) struct Drawn {
 
 impl Drawn {
     /// A window of a single value.
-    #[must_use]
     pub(super) fn fixed(value: Span) -> Drawn {
         let (low, high) = (value, value);
         Drawn { low, high, value }
@@ -40,7 +39,6 @@ impl Drawn {
     }
 
     /// Adds both the windows and the values.
-    #[must_use]
     pub(super) fn plus(self, other: Drawn) -> Drawn {
         Drawn {
             low: self.low.plus(other.low),
@@ -48,14 +46,6 @@ impl Drawn {
             value: self.value.plus(other.value),
         }
     }
-}
-
-/// Whether the next token is a duration.
-#[must_use]
-pub(super) fn is_span(clause: &Clause<'_>) -> bool {
-    clause
-        .word()
-        .is_some_and(|word| Span::parse(word).is_some())
 }
 
 /// Far longer than any run, and short enough that adding two does not overflow.
@@ -89,18 +79,6 @@ pub(super) fn window_end(clause: &mut Clause<'_>, what: &str, low: Span) -> Pars
     }
 }
 
-/// Parses a duration, or a window and draws from it.
-///
-/// # Errors
-/// The next token is not a duration, or the window is reversed.
-pub(super) fn drawn(clause: &mut Clause<'_>, random: &mut Random) -> Parsed<Drawn> {
-    let low = span(clause)?;
-    Ok(match window_end(clause, "window", low)? {
-        Some(high) => Drawn::from(low, high, random),
-        None => Drawn::fixed(low),
-    })
-}
-
 /// Parses an integer in `low..=high`.
 ///
 /// # Errors
@@ -121,10 +99,7 @@ pub(super) fn ordinal(clause: &mut Clause<'_>) -> Option<u32> {
     let word = clause.word()?;
     let digits = word.trim_end_matches(|c: char| c.is_ascii_lowercase());
     let is_ordinal = ["", "st", "nd", "rd", "th"].contains(&&word[digits.len()..]);
-    let number = digits
-        .parse::<u32>()
-        .ok()
-        .filter(|number| *number > 0 && is_ordinal)?;
+    let number = digits.parse().ok().filter(|it| *it > 0 && is_ordinal)?;
     clause.next();
     Some(number)
 }
@@ -148,14 +123,11 @@ pub(super) fn permille(clause: &mut Clause<'_>) -> Parsed<u16> {
 pub(super) fn ppm(clause: &mut Clause<'_>) -> Parsed<i64> {
     let _ = clause.eat("+");
     clause.take("a drift such as 200ppm, -50ppm or 1%", |word| {
-        let ppm = match word.strip_suffix("ppm") {
-            Some(ppm) => ppm.parse::<i64>().ok(),
-            None => word
-                .strip_suffix('%')?
-                .parse::<i64>()
-                .ok()?
-                .checked_mul(10_000),
+        let (number, unit) = match word.strip_suffix("ppm") {
+            Some(ppm) => (ppm, 1),
+            None => (word.strip_suffix('%')?, 10_000),
         };
+        let ppm = number.parse::<i64>().ok()?.checked_mul(unit);
         ppm.filter(|ppm| (-900_000..=9_000_000).contains(ppm))
     })
 }
@@ -225,12 +197,11 @@ pub(super) fn name(clause: &mut Clause<'_>, what: &str, chars_max: usize) -> Par
     };
     let fits = token.text.chars().count() <= chars_max && !token.text.trim().is_empty();
     if !fits || token.text.chars().any(char::is_control) {
-        let place = token.place;
         let what = format!(
             "expected {what} of 1 to {chars_max} printable characters, found `{}`",
             excerpt(token.text)
         );
-        return Err(place.problem(what));
+        return Err(token.place.problem(what));
     }
     clause.next();
     Ok(token.text.to_string())
