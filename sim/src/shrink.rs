@@ -213,10 +213,7 @@ impl Search {
     /// and such short runs cost next to nothing.
     fn try_early_windows(&mut self) {
         // These failures appear only late in a run, which a short run does not reach.
-        if matches!(
-            self.violation.checker,
-            "progress" | "membership_converges" | UNMET
-        ) {
+        if let "progress" | "membership_converges" | UNMET = self.violation.checker {
             return;
         }
         let candidates = simpler::early_windows(&self.best);
@@ -269,10 +266,8 @@ impl Search {
         let from = self.base * 1_000_000 + self.timings;
         let more = self.config.retime.saturating_sub(1) as u64;
         self.timings += more;
-        let timings: Vec<u64> = [self.best.seed]
-            .into_iter()
-            .chain(from..from + more)
-            .collect();
+        let mut timings = vec![self.best.seed];
+        timings.extend(from..from + more);
         self.accept_first_under(plans, &timings)
     }
 
@@ -313,18 +308,11 @@ impl Search {
 /// from the start: if it never ran, the plan could fail for that reason alone.
 fn without(plan: &Plan, chunk: Range<usize>, stays: impl Fn(&ScheduledFault) -> bool) -> Plan {
     let mut smaller = plan.clone();
-    smaller
-        .faults
-        .extract_if(chunk, |it| !stays(it))
-        .for_each(drop);
-    let joins = |faults: &[ScheduledFault], node| {
-        faults
-            .iter()
-            .any(|it| it.fault == Fault::Join(Who::Node(node)))
-    };
-    smaller
-        .absent
-        .retain(|node| joins(&smaller.faults, *node) || !joins(&plan.faults, *node));
+    let dropped = smaller.faults.extract_if(chunk, |it| !stays(it));
+    dropped.for_each(drop);
+    let loses_join = |node| plan.has_join(node) && !smaller.has_join(node);
+    let absent = plan.absent.iter().copied().filter(|it| !loses_join(*it));
+    smaller.absent = absent.collect();
     smaller
 }
 

@@ -7,19 +7,16 @@
 
 mod area;
 mod chaos;
-mod kind;
-mod senders;
 
 use clap::ValueEnum;
 use quorate_core::placement::{CANDIDATE_PREFIX, Candidate};
 use quorate_core::seed::{Random, Seed, Stream};
 
 pub use self::area::Area;
-use self::chaos::{Chaos, DRIFT_PPM_MAX};
-use self::kind::Kind;
+use self::chaos::{Chaos, DRIFT_PPM_MAX, Kind};
 use crate::plan::{
-    Change, Crash, CrashPoint, Fault, Hostile, NetworkLinks, NodeCommand, Plan, RaftRole,
-    RestartOptions, ScheduledFault, SessionClients, Setting, Who,
+    Change, Crash, CrashPoint, Fault, Hostile, NetworkLinks, NodeCommand, Plan, RestartOptions,
+    ScheduledFault, Senders, SessionClients, Who,
 };
 use crate::scenarios;
 use crate::simulation::EXCLUSIVE;
@@ -31,20 +28,34 @@ const LARGE_CLUSTER_PERMILLE: u16 = 15;
 const SENDERS_PERMILLE: u16 = 200;
 /// In this many of them the initial voters bootstrap the cluster by agreement, as real ones do.
 const AGREED_PERMILLE: u16 = 300;
-/// The part of a plan's seed that transactions and sessions are drawn from.
-const SERVICES: u64 = 1;
-/// The same for slow links.
-const SLOW_LINKS: u64 = 2;
-/// The same for zones.
-const ZONES: u64 = 3;
-/// The same for discovery and removals.
-const ENTRY_AND_EXIT: u64 = 4;
-/// The same for maintenance.
-const MAINTENANCE: u64 = 5;
-/// The same for steady load.
-const LOAD: u64 = 6;
 /// How long a repaired core runs while the faults of the other nodes persist.
 const CORE_MS: u64 = 16_000;
+
+/// Bounds of queues and of credit, in bytes: from the least that is allowed to the default.
+const QUEUE_BYTES: [u64; 4] = [64 << 10, 128 << 10, 512 << 10, 4 << 20];
+/// Streams open at once.
+const STREAMS: [u64; 3] = [1, 8, 100];
+/// On a link that is always busy, a higher loss rate would delay every heartbeat.
+const SENDERS_LOSS_PERMILLE_MAX: u16 = 10;
+
+/// The features that draw from a random stream of their own, so that the rest of a plan is the same
+/// with and without them.
+#[derive(Clone, Copy)]
+enum Feature {
+    Services = 1,
+    SlowLinks,
+    Zones,
+    EntryAndExit,
+    Maintenance,
+    Load,
+}
+
+impl Feature {
+    fn random(self, plan: &Plan) -> Random {
+        let seed = Seed::from_number(plan.seed).part(self as u64);
+        seed.stream(Stream::Plan)
+    }
+}
 
 /// The plan of a seed.
 #[must_use]
@@ -72,10 +83,8 @@ pub fn expand(seed: u64) -> Plan {
 /// Sometimes lets the nodes find each other without `join_cluster`, as most real ones do, and has
 /// the leader remove a node that would leave. It admits one that would join again.
 fn vary_entry_and_exit(mut plan: Plan) -> Plan {
-    let seed = Seed::from_number(plan.seed).part(ENTRY_AND_EXIT);
-    let random = &mut seed.stream(Stream::Plan);
+    let random = &mut Feature::EntryAndExit.random(&plan);
     plan.discovery |= random.chance(400);
-    let leader = Who::Role(RaftRole::Leader);
     // A node that misses an admission learns of it only from a voter that it knows.
     let may_go = |it: &&ScheduledFault| {
         let is_leave = matches!(it.fault, Fault::Ask(_, NodeCommand::Leave));
@@ -84,14 +93,14 @@ fn vary_entry_and_exit(mut plan: Plan) -> Plan {
     let may_admit = 2 * (plan.faults.iter().filter(may_go).count() as u64) < plan.voters;
     for index in 0..plan.faults.len() {
         if let Fault::Ask(who @ Who::Node(node), NodeCommand::Leave) = plan.faults[index].fault
-            && (may_admit || plan.faults.iter().all(|it| it.fault != Fault::Join(who)))
+            && (may_admit || !plan.has_join(node))
             && random.chance(if may_admit { 700 } else { 400 })
         {
-            plan.faults[index].fault = Fault::Ask(leader, NodeCommand::RemoveNode(node));
+            plan.faults[index].fault = Fault::Ask(Who::LEADER, NodeCommand::RemoveNode(node));
             let mut later = plan.faults[index..].iter();
             if let Some(join) = later.find(|it| it.fault == Fault::Join(who)) {
                 let at = join.at.ms().saturating_sub(random.below(1_000));
-                plan.schedule(at, Fault::Ask(leader, NodeCommand::AdmitNode(node)));
+                plan.schedule(at, Fault::Ask(Who::LEADER, NodeCommand::AdmitNode(node)));
             }
         }
     }
@@ -119,7 +128,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
     enable_leases(&mut plan, &kinds, &mut random);
     let gap = random.within(100..=1_500);
     if area == Area::Transport {
-        senders::add(&mut plan, &mut random);
+        add_senders(&mut plan, &mut random);
     }
     add_faults(&mut plan, &kinds, gap, &mut random);
     if matches!(area, Area::Raft | Area::Failover | Area::Disk) {
@@ -208,11 +217,8 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     plan.readers.interval = ms(random.within(10..=300));
     if random.chance(150) {
         plan.workload.clients = pick(&[4, 6, 8, 10], random);
-        plan.set(
-            "raft.uncommitted_bytes_max",
-            random.within(256..=1_000),
-            None,
-        );
+        let bytes = random.within(256..=1_000);
+        plan.set("raft.uncommitted_bytes_max", bytes, None);
     }
     let share = pick(&[150, 300, 450], random);
     let kinds = subset(Kind::value_variants(), share, random);
@@ -223,7 +229,7 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     shorten_logs(&mut plan, random);
     if nodes <= 7 && random.chance(SENDERS_PERMILLE) {
         Area::Transport.tune(&mut plan, random);
-        senders::add(&mut plan, random);
+        add_senders(&mut plan, random);
     }
     make_witness(&mut plan, 150, random);
     mix_builds(&mut plan, 250, random);
@@ -237,17 +243,37 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     plan
 }
 
+/// Adds the transport workload, with limits that are small enough to be reached.
+fn add_senders(plan: &mut Plan, random: &mut Random) {
+    let network = &mut plan.network;
+    network.loss_permille = network.loss_permille.min(SENDERS_LOSS_PERMILLE_MAX);
+    let large_permille = pick(&[0, 10, 60], random);
+    let slow_permille = pick(&[0, 60, 250], random);
+    let cancelled_permille = pick(&[0, 60, 200], random);
+    plan.workload.senders = Some(Senders {
+        per_node: u32::try_from(random.within(1..=3)).unwrap_or(1),
+        interval: ms(random.within(20..=200)),
+        sends: 0,
+        large_permille,
+        slow_permille,
+        cancelled_permille,
+    });
+    plan.set(
+        "transport.queue_bytes_max",
+        pick(&QUEUE_BYTES, random),
+        None,
+    );
+    plan.set("transport.credit_bytes", pick(&QUEUE_BYTES, random), None);
+    plan.set("transport.streams_max", pick(&STREAMS, random), None);
+}
+
 /// Sometimes has clients write without a pause, and moves one node away from the others. The log
 /// is then never quiet, and that node never holds all that is committed.
 fn keep_busy(plan: &mut Plan, permille: u16) {
-    let seed = Seed::from_number(plan.seed).part(LOAD);
-    let random = &mut seed.stream(Stream::Plan);
+    let random = &mut Feature::Load.random(plan);
     // A distant follower cannot keep up with so many writes in narrow appends.
-    let is_narrow = |it: &Setting| it.key == "raft.entries_per_append_max";
-    if !(2..=7).contains(&plan.nodes)
-        || plan.settings.iter().any(is_narrow)
-        || !random.chance(permille)
-    {
+    let is_narrow = plan.is_set("raft.entries_per_append_max");
+    if !(2..=7).contains(&plan.nodes) || is_narrow || !random.chance(permille) {
         return;
     }
     plan.workload.clients = plan.workload.clients.max(4);
@@ -261,11 +287,7 @@ fn keep_busy(plan: &mut Plan, permille: u16) {
 
 /// Makes the links between a node and `others` slow for the whole run.
 fn add_latency(plan: &mut Plan, node: u64, others: Vec<Who>, random: &mut Random) {
-    let links = NetworkLinks {
-        from: vec![Who::Node(node)],
-        to: others,
-        both: true,
-    };
+    let links = NetworkLinks::between(vec![Who::Node(node)], others);
     let latency = ms(random.within(5..=20));
     let change = Change {
         latency: Some((latency, latency)),
@@ -277,8 +299,7 @@ fn add_latency(plan: &mut Plan, node: u64, others: Vec<Who>, random: &mut Random
 /// Sometimes has nodes drain, pause placement, and report their fitness for roles, during the
 /// faults. Now and then the faults or the calm last for minutes, so that slow timers fire as well.
 fn add_maintenance(plan: &mut Plan, permille: u16) {
-    let seed = Seed::from_number(plan.seed).part(MAINTENANCE);
-    let (random, nodes) = (&mut seed.stream(Stream::Plan), initial_nodes(plan));
+    let (random, nodes) = (&mut Feature::Maintenance.random(plan), initial_nodes(plan));
     if !(1..=7).contains(&nodes.len()) || !random.chance(permille) {
         return;
     }
@@ -288,23 +309,16 @@ fn add_maintenance(plan: &mut Plan, permille: u16) {
         let (command, undo) = match random.below(4) {
             0 | 1 => (NodeCommand::Drain, NodeCommand::EndDrain),
             2 => {
-                let lasts = ms(random.within(100..=8_000));
-                (
-                    NodeCommand::PausePlacement(lasts),
-                    NodeCommand::ResumePlacement,
-                )
+                let pause = NodeCommand::PausePlacement(ms(random.within(100..=8_000)));
+                (pause, NodeCommand::ResumePlacement)
             }
             _ => {
-                let key = format!(
-                    "{CANDIDATE_PREFIX}{}",
-                    pick(&["archive", EXCLUSIVE], random)
-                );
+                let role = pick(&["archive", EXCLUSIVE], random);
+                let key = format!("{CANDIDATE_PREFIX}{role}");
                 let (position, priority) = (random.below(3), pick(&[0, 1, 5], random));
                 let report = Candidate { position, priority }.to_text();
-                (
-                    NodeCommand::SetState(key.clone(), report),
-                    NodeCommand::DeleteState(key),
-                )
+                let publish = NodeCommand::SetState(key.clone(), report);
+                (publish, NodeCommand::DeleteState(key))
             }
         };
         plan.schedule(at, Fault::Ask(who, command));
@@ -324,9 +338,7 @@ fn add_maintenance(plan: &mut Plan, permille: u16) {
 
 /// Sometimes puts the nodes of a cluster with learners into zones, between which votes then move.
 fn add_zones(plan: &mut Plan, permille: u16) {
-    let random = &mut Seed::from_number(plan.seed)
-        .part(ZONES)
-        .stream(Stream::Plan);
+    let random = &mut Feature::Zones.random(plan);
     if plan.nodes > plan.voters && random.chance(permille) {
         let zones = (0..plan.nodes).map(|_| pick(&["a", "a", "b", "c"], random).to_owned());
         plan.zones = zones.collect();
@@ -338,50 +350,35 @@ fn add_zones(plan: &mut Plan, permille: u16) {
 fn mix_role_leases(plan: &mut Plan, random: &mut Random) {
     if random.chance(150) {
         for node in 1..=plan.nodes.min(3) {
-            plan.set(
-                "control.role_lease",
-                ms(random.within(1_500..=6_000)),
-                Some(node),
-            );
+            let lease = ms(random.within(1_500..=6_000));
+            plan.set("control.role_lease", lease, Some(node));
         }
     }
 }
 
 /// Sometimes makes one direct link slow, and has nodes re-evaluate routes every few seconds.
 fn slow_a_link(plan: &mut Plan, permille: u16) {
-    let random = &mut Seed::from_number(plan.seed)
-        .part(SLOW_LINKS)
-        .stream(Stream::Plan);
+    let random = &mut Feature::SlowLinks.random(plan);
     if !(3..=7).contains(&plan.nodes) || !random.chance(permille) {
         return;
     }
-    for (key, value) in [
-        ("health.latency_interval", ms(500)),
-        ("health.route_interval", ms(random.within(1_000..=3_000))),
-    ] {
-        plan.set(key, value, None);
-    }
+    plan.set("health.latency_interval", ms(500), None);
+    let interval = ms(random.within(1_000..=3_000));
+    plan.set("health.route_interval", interval, None);
     let one = random.within(1..=plan.nodes - 1);
     let other = Who::Node(random.within(one + 1..=plan.nodes));
     add_latency(plan, one, vec![other], random);
 }
 
-/// Sometimes adds transactions and sessions. They use their own random stream, so the rest of a
-/// plan is the same with and without them.
+/// Sometimes adds transactions and sessions.
 fn add_services(plan: &mut Plan, permille: u16) {
-    let random = &mut Seed::from_number(plan.seed)
-        .part(SERVICES)
-        .stream(Stream::Plan);
+    let random = &mut Feature::Services.random(plan);
     if plan.nodes > 7 || !random.chance(permille) {
         return;
     }
     // A log that takes one command at a time has no room for many.
-    let is_narrow = |it: &Setting| it.key == "raft.uncommitted_bytes_max";
-    let times = if plan.settings.iter().any(is_narrow) {
-        10
-    } else {
-        1
-    };
+    let is_narrow = plan.is_set("raft.uncommitted_bytes_max");
+    let times = if is_narrow { 10 } else { 1 };
     plan.workload.transactions = Some(ms(times * random.within(20..=200)));
     plan.workload.sessions = Some(SessionClients {
         clients: u32::try_from(random.within(1..=6)).unwrap_or(1),
@@ -403,11 +400,7 @@ fn make_witness(plan: &mut Plan, permille: u16, random: &mut Random) {
     }
     let others = (1..=voters).filter(|node| *node != witness);
     let others: Vec<Who> = others.map(Who::Node).collect();
-    let links = NetworkLinks {
-        from: others[..1].to_vec(),
-        to: others[1..].to_vec(),
-        both: true,
-    };
+    let links = NetworkLinks::between(others[..1].to_vec(), others[1..].to_vec());
     let at = random.within(1_500..=6_000);
     plan.schedule_for(at, Fault::Cut(links), random.within(1_000..=2_500));
     let crash = Crash {
@@ -415,7 +408,7 @@ fn make_witness(plan: &mut Plan, permille: u16, random: &mut Random) {
         restart: Some(ms(random.within(2_000..=6_000))),
         ..Crash::default()
     };
-    let crash = Fault::Crash(Who::Role(RaftRole::Leader), crash);
+    let crash = Fault::Crash(Who::LEADER, crash);
     plan.schedule(at + random.within(400..=900), crash);
     plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
@@ -431,11 +424,8 @@ fn mix_builds(plan: &mut Plan, permille: u16, random: &mut Random) {
     if variant == 0 {
         return downgrade(plan, at, random);
     }
-    plan.set(
-        "levels.max",
-        "1",
-        (variant == 1).then(|| random.within(1..=plan.nodes)),
-    );
+    let only = (variant == 1).then(|| random.within(1..=plan.nodes));
+    plan.set("levels.max", "1", only);
     if variant > 1 {
         upgrade(plan, at, random);
     }
@@ -475,17 +465,14 @@ fn downgrade(plan: &mut Plan, at: u64, random: &mut Random) {
 
 /// The nodes that no `Join` fault names.
 fn initial_nodes(plan: &Plan) -> Vec<u64> {
-    let joins = |node| move |it: &ScheduledFault| it.fault == Fault::Join(Who::Node(node));
-    let all = 1..=plan.nodes;
-    all.filter(|node| !plan.faults.iter().any(joins(*node)))
-        .collect()
+    (1..=plan.nodes).filter(|it| !plan.has_join(*it)).collect()
 }
 
 fn raise_level(plan: &mut Plan, at: u64, random: &mut Random) {
     // No fault may name a late joiner before it joins.
     let nodes = initial_nodes(plan);
     let who = match random.chance(700) || nodes.is_empty() {
-        true => Who::Role(RaftRole::Leader),
+        true => Who::LEADER,
         false => Who::Node(pick(&nodes, random)),
     };
     let level = pick(&[2, 2, 2, 2, 1, 3], random);
@@ -530,7 +517,7 @@ fn election_storm(seed: u64, random: &mut Random) -> Plan {
             };
             plan.schedule(at, Fault::Crash(Who::Node(node), crash));
         }
-        let pause = Fault::Pause(Who::Role(RaftRole::Leader));
+        let pause = Fault::Pause(Who::LEADER);
         plan.schedule_for(at, pause, random.within(300..=1_200));
         at += random.within(800..=2_500);
     }
@@ -551,19 +538,16 @@ fn hostile(seed: u64, random: &mut Random) -> Plan {
     let heal = random.within(20_000..=60_000);
     (plan.heal, plan.end) = (Some(ms(heal)), ms(heal + 60_000));
     // At most one of each kind: only the quorum protects against colluding peers.
-    let mut kinds = [0, 1, 2, 3];
+    let copy = Hostile::CopyOf(0);
+    let mut kinds = [Hostile::Member, Hostile::Removed, Hostile::Client, copy];
     random.shuffle(&mut kinds);
     for (node, kind) in (voters + 1..=voters + learners).zip(kinds) {
+        let next_learner = voters + 1 + (node - voters) % learners;
         let (who, kind) = match kind {
-            0 => (node, Hostile::Member),
-            1 => (node, Hostile::Removed),
-            2 => (random.within(1..=voters), Hostile::Client),
-            _ if learners == 1 => continue,
-            _ => {
-                // The next learner, or the first one.
-                let other = voters + 1 + (node - voters) % learners;
-                (node, Hostile::CopyOf(other))
-            }
+            Hostile::Member | Hostile::Removed => (node, kind),
+            Hostile::Client => (random.within(1..=voters), kind),
+            Hostile::CopyOf(_) if learners == 1 => continue,
+            Hostile::CopyOf(_) => (node, Hostile::CopyOf(next_learner)),
         };
         let at = random.within(5_000..=heal / 2);
         let time = random.within(1_000..=heal - at);
@@ -601,11 +585,7 @@ fn add_faults(plan: &mut Plan, kinds: &[Kind], gap_ms: u64, random: &mut Random)
     let mut at = random.within(1_000..=4_000);
     let faults_end = random.within(8_000..=25_000);
     let has_core = random.chance(500);
-    let heal = if has_core {
-        faults_end + CORE_MS
-    } else {
-        faults_end
-    };
+    let heal = faults_end + if has_core { CORE_MS } else { 0 };
     (plan.heal, plan.end) = (Some(ms(heal)), ms(heal).plus(time_after_heal(plan)));
     let mut chaos = Chaos::new(plan, random, kinds, faults_end);
     chaos.disturb_bootstrap();

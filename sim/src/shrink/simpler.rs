@@ -202,14 +202,11 @@ fn plainer_faults(plan: &Plan) -> Vec<Plan> {
 /// One fault half as long.
 fn shorter_faults(plan: &Plan) -> Vec<Plan> {
     each_fault(plan, |scheduled| {
-        let restart = if let Fault::Crash(_, crash) = &mut scheduled.fault {
-            crash.restart.as_mut()
-        } else {
-            None
+        let lasts = match (&mut scheduled.fault, &mut scheduled.lasts) {
+            (Fault::Crash(_, crash), _) if crash.restart.is_some() => &mut crash.restart,
+            (_, lasts) => lasts,
         };
-        if let Some(span) = restart.or(scheduled.lasts.as_mut())
-            && *span > SHORT
-        {
+        if let Some(span) = lasts.as_mut().filter(|it| **it > SHORT) {
             *span = Span::from_ms(span.half().ms());
         }
     })

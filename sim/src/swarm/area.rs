@@ -4,7 +4,7 @@
 use clap::ValueEnum;
 use quorate_core::seed::Random;
 
-use super::kind::Kind;
+use super::chaos::Kind;
 use super::{ms, pick, us};
 use crate::plan::Plan;
 use crate::words::words;

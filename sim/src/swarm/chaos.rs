@@ -2,22 +2,20 @@
 //!
 //! * I1: permanent losses leave a majority of the plan's initial voters.
 //! * I2: no fault names a late joiner before it joins.
-//!
 //! * I3: a node that is rebuilt, or has lost its disk, counts as lost: others must be able to
 //!   decide without it.
 //! * I4: a disk is wiped only if the cluster is bootstrapped by agreement. Otherwise a wiped disk
 //!   voids the guarantees (`docs/scenarios.md`).
 
+use clap::ValueEnum;
 use quorate_core::seed::Random;
 
-use super::kind::Kind;
 use super::{ms, pick, small_count};
 use crate::plan::{
     Change, Crash, CrashPoint, DiskOutcome, Fault, NetworkLinks, NodeCommand, PartitionMember,
-    Plan, RaftRole, RestartOptions, Who,
+    Plan, RestartOptions, Who,
 };
-use crate::simulation::RESTART_MS;
-use crate::simulation::{EXCLUSIVE, PRIMARY};
+use crate::simulation::{EXCLUSIVE, PRIMARY, RESTART_MS};
 use crate::span::Span;
 
 /// At most this many nodes of a plan join late.
@@ -26,9 +24,73 @@ const LATE_MAX: u64 = 2;
 const LEAVERS_MAX: u64 = 7;
 /// The largest clock drift, in parts per million.
 pub(super) const DRIFT_PPM_MAX: u64 = 50_000;
-const LEADER: Who = Who::Role(RaftRole::Leader);
 /// Guessed epochs go up to this; roles get such epochs in the first half of a run.
 const EPOCHS: u64 = 60;
+
+/// The kinds of faults that a plan is drawn from: every fault that a scenario can name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Kind {
+    /// One link is cut, in one direction or both.
+    Cut,
+    /// All links to or from a node are cut.
+    CutAll,
+    /// Two groups that cannot reach each other.
+    Partition,
+    /// The leader and some others against the rest.
+    PartitionLeader,
+    /// All links open.
+    HealAll,
+    /// All links get an extra delay.
+    Delay,
+    /// Some links lose, duplicate, reorder, delay or throttle segments.
+    Degrade,
+    /// Connections become half-open.
+    HalfOpen,
+    /// Connections break at both ends.
+    Reset,
+    /// What is under way is held, then arrives at once.
+    Stall,
+    /// A process ends, and comes back.
+    Crash,
+    /// ... after it wrote some records.
+    CrashAtPersist,
+    /// ... in the middle of a vote.
+    CrashAtVote,
+    /// ... between a sync and what waited for it.
+    CrashAtSync,
+    /// A machine vanishes, and its peers get no notice.
+    CrashSilently,
+    /// A process comes back at another address.
+    Move,
+    /// A process is paused.
+    Pause,
+    /// A processor is slow.
+    SlowCpu,
+    /// A clock runs fast or slow.
+    Drift,
+    /// A clock jumps ahead.
+    Jump,
+    /// A disk is slow.
+    SlowDisk,
+    /// A disk completes no sync for a while.
+    StallDisk,
+    /// A disk fails for good.
+    FailDisk,
+    /// A bit of a log flips, and its process starts anew.
+    FlipBit,
+    /// A disk is lost, or a bit of a log flips, and its node is rebuilt from its peers.
+    Rebuild,
+    /// A node joins that was not there.
+    Join,
+    /// A node leaves, and perhaps comes back.
+    Leave,
+    /// The leader is asked to hand over.
+    Transfer,
+    /// The leader is asked to change the voters.
+    Voters,
+    /// Some node receives a command.
+    Ask,
+}
 
 /// Adds random faults to a plan.
 pub(super) struct Chaos<'a> {
@@ -44,8 +106,6 @@ pub(super) struct Chaos<'a> {
     pub(super) lost: Vec<u64>,
     /// When the faults end.
     faults_end_ms: u64,
-    /// The cluster is bootstrapped by agreement.
-    is_agreed: bool,
 }
 
 impl<'a> Chaos<'a> {
@@ -64,7 +124,6 @@ impl<'a> Chaos<'a> {
         };
         let late = present.split_off(usize::try_from(plan.nodes - late).unwrap_or(0));
         let losses_left = (plan.voters - 1) / 2;
-        let is_agreed = plan.settings.iter().any(|it| it.key == "bootstrap");
         Chaos {
             plan,
             random,
@@ -73,13 +132,17 @@ impl<'a> Chaos<'a> {
             losses_left,
             lost: Vec::new(),
             faults_end_ms,
-            is_agreed,
         }
+    }
+
+    /// Whether the cluster is bootstrapped by agreement.
+    fn is_agreed(&self) -> bool {
+        self.plan.is_set("bootstrap")
     }
 
     /// During an agreed bootstrap, cuts links and sometimes wipes one node's disk.
     pub(super) fn disturb_bootstrap(&mut self) {
-        if !self.is_agreed {
+        if !self.is_agreed() {
             return;
         }
         for _ in 0..self.random.below(5) {
@@ -105,21 +168,15 @@ impl<'a> Chaos<'a> {
     /// Schedules a fault of this kind, if one is possible.
     pub(super) fn schedule(&mut self, kind: Kind, at: u64) {
         match kind {
-            Kind::Cut => self.cut(at),
+            Kind::Cut => self.on_links(at, Fault::Cut),
             Kind::CutAll => self.cut_all(at),
             Kind::Partition => self.partition(at),
             Kind::PartitionLeader => self.partition_leader(at),
             Kind::HealAll => self.add(at, Fault::heal_all()),
             Kind::Delay => self.delay(at),
             Kind::Degrade => self.degrade(at),
-            Kind::HalfOpen => {
-                let links = self.links();
-                self.add(at, Fault::HalfOpen(links));
-            }
-            Kind::Reset => {
-                let links = self.links();
-                self.add(at, Fault::Reset(links));
-            }
+            Kind::HalfOpen => self.on_links(at, Fault::HalfOpen),
+            Kind::Reset => self.on_links(at, Fault::Reset),
             Kind::Stall => {
                 let (links, lasts) = (self.links(), self.random.within(50..=4_000));
                 self.add_for(at, Fault::Stall(links), lasts);
@@ -158,31 +215,31 @@ impl<'a> Chaos<'a> {
             Kind::Leave => self.leave(at),
             Kind::Transfer => {
                 let to = self.random.chance(600).then(|| self.number());
-                self.add(at, Fault::Ask(LEADER, NodeCommand::Transfer(to)));
+                self.add(at, Fault::Ask(Who::LEADER, NodeCommand::Transfer(to)));
             }
             Kind::Voters => {
                 let changes = [NodeCommand::AddVoter, NodeCommand::RemoveVoter];
                 let change = pick(&changes, self.random)(self.number());
-                self.add(at, Fault::Ask(LEADER, change));
+                self.add(at, Fault::Ask(Who::LEADER, change));
             }
             Kind::Ask => {
                 let (mut who, mut command) = (self.who(), self.command());
                 let over = at + self.present.len() as u64 * RESTART_MS;
                 if self.random.chance(150) && over < self.faults_end_ms {
-                    (who, command) = (LEADER, NodeCommand::RollingRestart);
+                    (who, command) = (Who::LEADER, NodeCommand::RollingRestart);
                 }
                 self.add(at, Fault::Ask(who, command));
             }
         }
     }
 
-    fn cut(&mut self, at: u64) {
+    fn on_links(&mut self, at: u64, fault: fn(NetworkLinks) -> Fault) {
         let links = self.links();
-        self.add(at, Fault::Cut(links));
+        self.add(at, fault(links));
     }
 
     fn cut_all(&mut self, at: u64) {
-        let mut links = network_link(self.who(), None);
+        let mut links = NetworkLinks::one_way(vec![self.who()], Vec::new());
         if self.random.chance(500) {
             std::mem::swap(&mut links.from, &mut links.to);
         }
@@ -200,7 +257,7 @@ impl<'a> Chaos<'a> {
 
     fn partition_leader(&mut self, at: u64) {
         let with = self.random.index(self.present.len());
-        let leader = PartitionMember::One(LEADER);
+        let leader = PartitionMember::One(Who::LEADER);
         let groups = vec![
             vec![leader, PartitionMember::Others(with)],
             vec![PartitionMember::Rest],
@@ -226,10 +283,9 @@ impl<'a> Chaos<'a> {
     /// From one node to another or to all, and perhaps back.
     fn links(&mut self) -> NetworkLinks {
         let (from, to) = (self.who(), self.who());
-        NetworkLinks {
-            both: self.random.chance(500),
-            ..network_link(from, (to != from).then_some(to))
-        }
+        let to = Vec::from_iter((to != from).then_some(to));
+        let (from, both) = (vec![from], self.random.chance(500));
+        NetworkLinks { from, to, both }
     }
 
     /// Makes one or two properties of a link worse.
@@ -312,7 +368,7 @@ impl<'a> Chaos<'a> {
             return self.add_for(at, Fault::StallDisk(who), lasts);
         }
         let lasts = self.random.within(1_500..=6_000);
-        self.add_for(at, Fault::StallDisk(LEADER), lasts);
+        self.add_for(at, Fault::StallDisk(Who::LEADER), lasts);
         let (target, by_transfer) = (self.node(), at + self.random.within(400..=700));
         let lasts = self.random.within(300..=1_500);
         self.add_for(by_transfer, Fault::Pause(target), lasts);
@@ -329,10 +385,7 @@ impl<'a> Chaos<'a> {
             let away = self.random.within(1..=2_000);
             self.add(at, Fault::FlipBit(who));
             self.add(at, crash_for_good(who));
-            self.add(
-                at + away,
-                Fault::Restart(Some(who), RestartOptions::default()),
-            );
+            self.add(at + away, restart(who));
         }
     }
 
@@ -345,11 +398,11 @@ impl<'a> Chaos<'a> {
         let mut back = at + self.random.within(1..=2_000);
         if self.random.chance(300) {
             // Restart once before the rebuild: it may refuse to start, or run for a while.
-            self.add(back, Fault::Restart(Some(who), RestartOptions::default()));
+            self.add(back, restart(who));
             back += self.random.within(1..=2_000);
             self.add(back, crash_for_good(who));
         }
-        let disk_outcome = match self.is_agreed && self.random.chance(700) {
+        let disk_outcome = match self.is_agreed() && self.random.chance(700) {
             true => DiskOutcome::Wiped,
             false => DiskOutcome::Rebuilt,
         };
@@ -370,9 +423,8 @@ impl<'a> Chaos<'a> {
 
     /// A node leaves, or several do, one soon after the other. Some come back.
     fn leave(&mut self, mut at: u64) {
-        let several = self
-            .random
-            .within(1..=LEAVERS_MAX.min(self.present.len() as u64));
+        let most = LEAVERS_MAX.min(self.present.len() as u64);
+        let several = self.random.within(1..=most);
         let nodes = if self.random.chance(400) { several } else { 1 };
         let pause = self.random.within(0..=400);
         for _ in 0..nodes {
@@ -424,7 +476,7 @@ impl<'a> Chaos<'a> {
     /// The leader now and then, else any node.
     fn who(&mut self) -> Who {
         match self.random.below(4) {
-            0 => LEADER,
+            0 => Who::LEADER,
             _ => self.node(),
         }
     }
@@ -460,11 +512,7 @@ fn crash_for_good(who: Who) -> Fault {
     Fault::Crash(who, Crash::default())
 }
 
-/// From one node to another, or to all.
-fn network_link(from: Who, to: Option<Who>) -> NetworkLinks {
-    NetworkLinks {
-        from: vec![from],
-        to: to.into_iter().collect(),
-        both: false,
-    }
+/// A crashed process starts again, from what its disk has kept.
+fn restart(who: Who) -> Fault {
+    Fault::Restart(Some(who), RestartOptions::default())
 }
