@@ -74,19 +74,16 @@ pub fn rows(record: &Record) -> Vec<Row> {
 }
 
 fn row(this: &TraceEvent) -> Row {
-    let mut words = formatting::trace_event(this);
-    let event = this.event().map_or_else(|| digest(&words), digest);
-    let told: Vec<String> = formatting::actions(this.actions()).collect();
-    if !told.is_empty() {
-        words = format!("{words}; {}", told.join("; "));
-    }
+    let mut phrases = vec![formatting::trace_event(this)];
+    let event = this.event().map_or_else(|| digest(&phrases[0]), digest);
+    phrases.extend(formatting::actions(this.actions()));
     Row {
         at_ns: this.at_ns,
         node: this.node.map_or(0, |node| node.0),
         cause: this.cause,
         event,
         actions: digest(&this.actions()),
-        words,
+        words: phrases.join("; "),
     }
 }
 
@@ -111,24 +108,24 @@ pub fn to_text(rows: &[Row]) -> String {
 /// # Errors
 /// A line is malformed; the message gives its number.
 pub fn from_text(text: &str) -> Result<Vec<Row>, String> {
-    let parse = |(number, line): (usize, &str)| {
-        let mut parts = line.splitn(7, '\t');
-        let mut next = || parts.next();
-        let is_next = next().and_then(|own| own.parse().ok()) == Some(number);
-        let row = (|| {
-            Some(Row {
-                at_ns: next()?.parse().ok()?,
-                node: next()?.parse().ok()?,
-                cause: next()?.parse().ok(),
-                event: u64::from_str_radix(next()?, 16).ok()?,
-                actions: u64::from_str_radix(next()?, 16).ok()?,
-                words: next()?.to_string(),
-            })
-        })();
-        let row = row.filter(|row| is_next && row.cause.is_none_or(|cause| cause < number));
-        row.ok_or_else(|| format!("line {} is no line of a trace", number + 1))
+    let parse = |(number, line)| {
+        parse_row(number, line).ok_or_else(|| format!("line {} is no line of a trace", number + 1))
     };
     text.lines().enumerate().map(parse).collect()
+}
+
+fn parse_row(number: usize, line: &str) -> Option<Row> {
+    let mut columns = line.splitn(7, '\t');
+    let is_next = columns.next()?.parse() == Ok(number);
+    let row = Row {
+        at_ns: columns.next()?.parse().ok()?,
+        node: columns.next()?.parse().ok()?,
+        cause: columns.next()?.parse().ok(),
+        event: u64::from_str_radix(columns.next()?, 16).ok()?,
+        actions: u64::from_str_radix(columns.next()?, 16).ok()?,
+        words: columns.next()?.to_string(),
+    };
+    (is_next && row.cause.is_none_or(|cause| cause < number)).then_some(row)
 }
 
 /// The first difference of two runs, if there is one.
@@ -136,11 +133,8 @@ pub fn from_text(text: &str) -> Result<Vec<Row>, String> {
 pub fn compare(one: &[Row], two: &[Row]) -> Option<Difference> {
     let place = |row: &Row| (row.at_ns, row.node, row.event);
     let alike = |one: &Row, two: &Row| place(one) == place(two) && one.actions == two.actions;
-    let number = one
-        .iter()
-        .zip(two)
-        .take_while(|(one, two)| alike(one, two))
-        .count();
+    let pairs = one.iter().zip(two);
+    let number = pairs.take_while(|(one, two)| alike(one, two)).count();
     let rows = [one.get(number).cloned(), two.get(number).cloned()];
     let kind = match &rows {
         [None, None] => return None,
@@ -160,21 +154,18 @@ pub fn compare(one: &[Row], two: &[Row]) -> Option<Difference> {
 
 fn causes(rows: &[Row], number: usize) -> Vec<(usize, Row)> {
     let cause = |at: &usize| rows.get(*at).and_then(|row| row.cause);
-    let chain = std::iter::successors(rows.get(number).and_then(|row| row.cause), cause);
-    let chain = chain.take(BEFORE);
-    chain
-        .filter_map(|at| Some((at, rows.get(at)?.clone())))
-        .collect()
+    let chain = std::iter::successors(cause(&number), cause).take(BEFORE);
+    let numbered = |at: usize| Some((at, rows.get(at)?.clone()));
+    chain.filter_map(numbered).collect()
 }
 
 /// Formats a difference as lines of text.
 #[must_use]
 pub fn describe(difference: &Difference) -> Vec<String> {
-    let mut lines: Vec<String> = difference
-        .before
-        .iter()
-        .map(|(number, row)| format!("    {}", line(*number, row)))
-        .collect();
+    let mut lines = Vec::new();
+    for (number, row) in &difference.before {
+        lines.push(format!("    {}", line(*number, row)));
+    }
     for (name, row) in ["a", "b"].iter().zip(&difference.rows) {
         let text = row.as_ref().map_or("the run has ended".to_string(), |row| {
             line(difference.number, row)

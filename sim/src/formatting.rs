@@ -76,9 +76,7 @@ pub fn trace_event(this: &TraceEvent) -> String {
         What::Paused(span) => format!("process stands still: its next step comes {span} later"),
         What::Resumed => "process goes on after its pause".to_string(),
         What::Healed => "everything heals".to_string(),
-        What::Violated(violation) => {
-            format!("VIOLATION {violation}")
-        }
+        What::Violated(violation) => format!("VIOLATION {violation}"),
     }
 }
 
@@ -115,12 +113,8 @@ pub fn event(event: &Event, due: Option<Wake>, peer: Option<NodeId>) -> String {
             None => "tick".to_string(),
         },
         Event::LinkUp(Arrival { peer, dialed, .. }) => {
-            let who = if *dialed {
-                "which it dialled"
-            } else {
-                "which dialled"
-            };
-            format!("connection up with {peer}, {who}")
+            let it = if *dialed { "it " } else { "" };
+            format!("connection up with {peer}, which {it}dialled")
         }
         Event::LinkDown { .. } => format!("connection down with {other}"),
         Event::DialFailed {
@@ -289,10 +283,8 @@ fn written(record: &Durable) -> String {
         Durable::Raft(raft::Record::Rebuilt) => "it is rebuilt".to_string(),
         Durable::Raft(raft::Record::NewLog { id }) => format!("the log is new, its id {id:016x}"),
         Durable::Raft(raft::Record::Bootstrapped { voters }) => {
-            format!(
-                "{} initial voters have bootstrapped the cluster",
-                voters.len()
-            )
+            let count = voters.len();
+            format!("{count} initial voters have bootstrapped the cluster")
         }
     }
 }

@@ -137,6 +137,22 @@ impl TraceEvent {
         Some(message)
     }
 
+    /// The node that sent the message which this step received.
+    #[must_use]
+    pub fn sender(&self) -> Option<NodeId> {
+        self.received().and(self.peer)
+    }
+
+    /// The messages that the node sent in this step, each with its receiver.
+    pub fn sent(&self) -> impl Iterator<Item = (NodeId, &Message)> {
+        self.actions().iter().filter_map(|action| {
+            let Action::Send { to, message, .. } = action else {
+                return None;
+            };
+            Some((*to, message))
+        })
+    }
+
     /// Whether a process starts.
     #[must_use]
     pub fn is_start(&self) -> bool {
@@ -220,12 +236,15 @@ pub struct Record {
     pub end_ns: u64,
     /// The mutant that was active in every node.
     mutant: Option<String>,
+    /// The sends of unread messages, by connection, sending end and digest of the content.
     sent: BTreeMap<(usize, usize, u64), VecDeque<usize>>,
     written: BTreeMap<(NodeId, Lsn), usize>,
     dialed: BTreeMap<(NodeId, SocketAddr), usize>,
     closed: BTreeMap<usize, usize>,
     peers: BTreeMap<End, NodeId>,
+    /// The last fault that crashes each node, which may take effect later.
     pending_crashes: BTreeMap<NodeId, usize>,
+    /// The last end or pause of each node's process.
     ended: BTreeMap<NodeId, usize>,
     conditions: BTreeMap<NodeId, MachineCondition>,
 }
@@ -291,26 +310,24 @@ impl Record {
                 None
             }
             What::Started { .. } | What::Resumed => known(&self.ended),
-            What::Crashed { .. } => {
-                let cause = known(&self.pending_crashes);
-                node.map(|node| self.ended.insert(node, number));
-                cause
-            }
-            What::Stopped(_) | What::Ended(_) | What::Paused(_) => {
-                node.map(|node| self.ended.insert(node, number));
+            What::Crashed { .. } => known(&self.pending_crashes),
+            What::Stopped(_) | What::Ended(_) | What::Paused(_) | What::Healed | What::Step(_) => {
                 None
             }
-            What::Healed | What::Step(_) => None,
             What::Violated(_) => number.checked_sub(1),
         };
-        self.end_ns = at_ns;
-        self.all.push(TraceEvent {
+        let this = TraceEvent {
             at_ns,
             node,
             what,
             peer: None,
             cause,
-        });
+        };
+        if this.is_end() || matches!(this.what, What::Paused(_)) {
+            self.ended.extend(node.map(|node| (node, number)));
+        }
+        self.end_ns = at_ns;
+        self.all.push(this);
     }
 
     /// The process that held these links has just ended.
@@ -351,10 +368,7 @@ impl Record {
     /// event that sent each, to whom, and the hash of its content.
     pub fn under_way(&self, at: usize) -> impl Iterator<Item = (usize, NodeId, u64)> {
         let is_open = move |conn: &usize| self.closed.get(conn).is_none_or(|it| *it > at);
-        let open = self
-            .sent
-            .iter()
-            .filter(move |((conn, ..), _)| is_open(conn));
+        let open = self.sent.iter().filter(move |(key, _)| is_open(&key.0));
         open.flat_map(|((conn, end, digest), sent)| {
             let to = self.peers.get(&(*conn, *end)).copied();
             sent.iter()

@@ -15,6 +15,9 @@ use crate::{formatting, timeline};
 /// The entries at the end of a log that are shown.
 const TAIL: u64 = 5;
 
+/// The commands of the stepper.
+const HELP: &str = "n or enter next, b back, s [node] state, q quit";
+
 /// Which trace events are wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
@@ -73,16 +76,9 @@ pub fn step(
     input: impl BufRead,
     mut out: impl Write,
 ) -> io::Result<()> {
-    let all = record.all.iter().enumerate();
-    let stops: Vec<usize> = all
-        .filter(|(_, it)| window.holds(it))
-        .map(|(n, _)| n)
-        .collect();
-    writeln!(
-        out,
-        "{} events; n or enter next, b back, s [node] state, q quit",
-        stops.len()
-    )?;
+    let is_stop = |number: &usize| window.holds(&record.all[*number]);
+    let stops: Vec<usize> = (0..record.all.len()).filter(is_stop).collect();
+    writeln!(out, "{} events; {HELP}", stops.len())?;
     let mut place: Option<usize> = None;
     for line in input.lines() {
         let line = line?;
@@ -117,7 +113,7 @@ pub fn step(
                 }
             }
             Some("q") => break,
-            Some(_) => writeln!(out, "n or enter next, b back, s [node] state, q quit")?,
+            Some(_) => writeln!(out, "{HELP}")?,
         }
         out.flush()?;
     }
@@ -139,10 +135,8 @@ fn print_event(record: &Record, number: usize, out: &mut impl Write) -> io::Resu
 
 fn headline(number: usize, this: &TraceEvent) -> String {
     let (moment, node) = (formatting::moment(this.at_ns), formatting::node(this.node));
-    format!(
-        "#{number} {moment} {node} {}",
-        formatting::trace_event(this)
-    )
+    let words = formatting::trace_event(this);
+    format!("#{number} {moment} {node} {words}")
 }
 
 /// Describes a node's state after the first `trace_events` events of a run.
@@ -168,11 +162,7 @@ pub fn state(record: &Record, trace_events: usize, node: NodeId) -> String {
         written.0,
     );
     for member in view.membership().members() {
-        let link = if view.link(member.node).is_some() {
-            "connected"
-        } else {
-            ""
-        };
+        let link = view.link(member.node).map_or("", |_| "connected");
         let _ = writeln!(
             text,
             "  member {:<5} {:<8} incarnation {:<5} {link}",

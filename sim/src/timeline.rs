@@ -13,40 +13,36 @@ use crate::formatting::{self, Change};
 use crate::record::{Record, TraceEvent};
 use crate::simulation::is_plan_ticket;
 
-/// One line.
-#[must_use]
-pub fn line(at_ns: u64, node: Option<NodeId>, change: &Change) -> String {
-    let words = match change.why.as_str() {
-        "" => change.what.clone(),
-        why => format!("{:<34} ({why})", change.what),
-    };
-    formatting::line(at_ns, node, &words)
+/// The line of a change, with its cause in a column of its own.
+fn line(at_ns: u64, node: Option<NodeId>, Change { what, why }: &Change) -> String {
+    match why.as_str() {
+        "" => formatting::line(at_ns, node, what),
+        why => formatting::line(at_ns, node, &format!("{what:<34} ({why})")),
+    }
 }
 
 /// The lines of one trace event: each change of state it brought, and each answer to a command of
 /// the plan. Writes to gossiped keys are left out: every node reports each of them.
 #[must_use]
 pub fn lines(this: &TraceEvent) -> Vec<String> {
+    let plain = |words: String| formatting::line(this.at_ns, this.node, &words);
     if this.event().is_none() {
-        let (what, why) = (formatting::trace_event(this), String::new());
-        return vec![line(this.at_ns, this.node, &Change { what, why })];
+        return vec![plain(formatting::trace_event(this))];
     }
-    let sender = this.received().and(this.peer);
-    let change = |action: &Action| {
+    let mut lines = Vec::new();
+    for action in this.actions() {
         if let Action::Reply { ticket, answer } = action
             && is_plan_ticket(*ticket)
         {
-            let (what, why) = (formatting::answer(answer), String::new());
-            return Some(Change { what, why });
+            lines.push(plain(formatting::answer(answer)));
+        } else if let Action::Notify(notice) = action
+            && !matches!(notice, Notice::State(StateEvent::Changed { .. }))
+        {
+            let change = formatting::notice_among(this.actions(), notice, this.sender());
+            lines.push(line(this.at_ns, this.node, &change));
         }
-        let Action::Notify(notice) = action else {
-            return None;
-        };
-        let is_write = matches!(notice, Notice::State(StateEvent::Changed { .. }));
-        (!is_write).then(|| formatting::notice_among(this.actions(), notice, sender))
-    };
-    let changes = this.actions().iter().filter_map(change);
-    changes.map(|it| line(this.at_ns, this.node, &it)).collect()
+    }
+    lines
 }
 
 /// All events, as lines.

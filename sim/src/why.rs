@@ -5,27 +5,24 @@
 //! probe, its relays and connections, and the faults that were active. Every piece of evidence is a
 //! trace event of the record; nothing is inferred beyond the order of events.
 //!
-//! `death` and `leader` walk back from their facts, `circumstances` looks around two nodes,
-//! `evidence_text` puts a piece of evidence into words.
-
-mod circumstances;
-mod death;
-mod evidence_text;
-mod fault_period;
-mod leader;
-mod predicates;
+//! The file goes from the facts to the walks back from a death and from a leader, the circumstances
+//! that both add, and the text of a piece of evidence.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
+use quorate_core::control;
 use quorate_core::id::{NodeId, Peer, Term};
-use quorate_core::membership::MemberEvent;
+use quorate_core::membership::{MemberEvent, Message as Swim};
+use quorate_core::node::{Action, Command, Event};
 use quorate_core::notice::Notice;
-use quorate_core::raft::{self, Role};
+use quorate_core::raft::{self, Message as Raft, Role};
+use quorate_core::wire::Message;
 use serde::Serialize;
 
-use self::evidence_text::to_evidence;
 use crate::formatting;
-use crate::record::{Record, TraceEvent};
+use crate::plan::{Fault, Lasting, NetworkLinks};
+use crate::record::{Record, TraceEvent, What};
 
 /// What is asked about a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -66,7 +63,7 @@ pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec
     let found = match after {
         // A leader is missing for a while, so that may have begun before.
         Some(after) if fact == Fact::NoLeader => facts.find(|(number, _)| {
-            let found = leader::next_leader(record, *number, node);
+            let found = next_leader(record, *number, node);
             found.is_none_or(|found| record.all[found].at_ns >= after)
         }),
         Some(after) => facts.find(|(number, _)| record.all[*number].at_ns >= after),
@@ -97,10 +94,8 @@ pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec
 #[must_use]
 pub fn down_since(record: &Record, node: NodeId, at_ns: u64) -> Option<u64> {
     let ends = |it: &&TraceEvent| it.is_end() && !it.what.is_recorder_stop();
-    let mut own = record
-        .all
-        .iter()
-        .filter(|it| it.node == Some(node) && it.at_ns <= at_ns);
+    let earlier = record.all.iter().filter(|it| it.at_ns <= at_ns);
+    let mut own = earlier.filter(|it| it.node == Some(node));
     let last = own.rfind(|it| ends(it) || it.is_start());
     last.filter(ends).map(|it| it.at_ns)
 }
@@ -134,14 +129,9 @@ fn finding(this: &TraceEvent, node: NodeId, fact: Fact) -> Option<Finding> {
         (Fact::Suspect, Notice::Member(MemberEvent::Suspected { peer, .. })) => {
             (peer.node == node).then_some(Finding::Suspected(*peer))
         }
-        (
-            Fact::Leader,
-            Notice::Raft(raft::Notice::RoleChanged {
-                to: Role::Leader,
-                term,
-                ..
-            }),
-        ) => is_own.then_some(Finding::Leads(*term)),
+        (Fact::Leader, Notice::Raft(raft::Notice::RoleChanged { to, term, .. })) => {
+            (is_own && *to == Role::Leader).then_some(Finding::Leads(*term))
+        }
         (Fact::Left, Notice::Member(MemberEvent::Left { peer })) => {
             (peer.node == node).then_some(Finding::Left(*peer))
         }
@@ -159,15 +149,16 @@ struct Explanation<'a> {
 }
 
 impl<'a> Explanation<'a> {
-    fn add(&mut self, number: usize, part: &'static str) {
-        self.found.entry(number).or_insert(part);
+    /// Adds a trace event, if there is one, as evidence of `part`. It keeps the first part it gets.
+    fn add(&mut self, number: impl Into<Option<usize>>, part: &'static str) {
+        if let Some(number) = number.into() {
+            self.found.entry(number).or_insert(part);
+        }
     }
 
     /// Adds the cause of a trace event, if it has one.
     fn add_cause(&mut self, number: usize, part: &'static str) {
-        if let Some(cause) = self.record.all[number].cause {
-            self.add(cause, part);
-        }
+        self.add(self.record.all[number].cause, part);
     }
 
     /// The last trace event before `until` that satisfies `is`.
@@ -175,6 +166,17 @@ impl<'a> Explanation<'a> {
         self.record.all[..until].iter().rposition(is)
     }
 
+    /// The same among the events of one node.
+    fn last_of(
+        &self,
+        node: NodeId,
+        until: usize,
+        is: impl Fn(&TraceEvent) -> bool,
+    ) -> Option<usize> {
+        self.last(until, |it| it.node == Some(node) && is(it))
+    }
+
+    /// The trace events in `from..until`, with their numbers.
     fn between(
         &self,
         from: usize,
@@ -182,6 +184,534 @@ impl<'a> Explanation<'a> {
     ) -> impl Iterator<Item = (usize, &'a TraceEvent)> + use<'a> {
         self.record.all.iter().enumerate().take(until).skip(from)
     }
+
+    /// Follows the gossip about a fact back to the event in which a node first detected it.
+    fn origin(
+        &mut self,
+        mut number: usize,
+        peer: Peer,
+        part: &'static str,
+        is: impl Fn(&TraceEvent) -> bool,
+    ) -> usize {
+        loop {
+            let this = &self.record.all[number];
+            // A nack carries no gossip: it ends the node's own probe.
+            let is_nack = matches!(received(this), Some(Swim::Nack(_)));
+            let Some(sent) = this.received().and(this.cause).filter(|_| !is_nack) else {
+                return number;
+            };
+            let node = self.record.all[sent].node;
+            let Some(earlier) = self.unrefuted(sent + 1, node, peer, &is) else {
+                return number;
+            };
+            self.add(sent, "told by");
+            self.add(earlier, part);
+            number = earlier;
+        }
+    }
+
+    /// The last event before `until` in which `node` took a view of `peer` that satisfies `is`,
+    /// unless it has seen `peer` alive since.
+    fn unrefuted(
+        &self,
+        until: usize,
+        node: Option<NodeId>,
+        peer: Peer,
+        is: impl Fn(&TraceEvent) -> bool,
+    ) -> Option<usize> {
+        let revives = |it: &MemberEvent| {
+            matches!(it, MemberEvent::Refuted { .. } | MemberEvent::Joined(_)) && it.peer() == peer
+        };
+        let changes = |it: &TraceEvent| is(it) || it.is_start() || member_events(it).any(revives);
+        let last = self.last(until, |it| it.node == node && changes(it));
+        last.filter(|last| is(&self.record.all[*last]))
+    }
+
+    fn explain_death(&mut self, number: usize, peer: Peer) {
+        let died = |it: &TraceEvent| {
+            member_events(it).any(|it| matches!(it, MemberEvent::Died { .. }) && it.peer() == peer)
+        };
+        let origin = self.origin(number, peer, "declared dead", died);
+        let node = self.record.all[origin].node;
+        let is = |it: &TraceEvent| is_suspicion(it, peer);
+        if let Some(suspected) = self.unrefuted(origin + 1, node, peer, is) {
+            self.add(suspected, "suspicion");
+            self.explain_suspicion(suspected, peer, origin);
+        } else {
+            // Its machine refused connections, so it was declared dead without a suspicion.
+            self.add_failed_probe(origin, peer, origin);
+        }
+    }
+
+    /// Explains a leave: the node was removed or asked to leave, or a later boot replaced it.
+    fn explain_leave(&mut self, number: usize, peer: Peer) {
+        let left = |it: &TraceEvent| member_events(it).any(|it| *it == MemberEvent::Left { peer });
+        let origin = self.origin(number, peer, "seen to leave", left);
+        if self.add_removal(origin, peer.node) {
+            return;
+        }
+        let node = peer.node;
+        let begins = |it: &TraceEvent| {
+            matches!(command(it), Some(Command::Leave))
+                || matches!(it.what, What::Started { boot, .. } if boot > peer.boot)
+        };
+        let Some(begun) = self.last_of(node, origin + 1, begins) else {
+            return;
+        };
+        let is_asked = self.record.all[begun].event().is_some();
+        self.add(begun, if is_asked { "command" } else { "process" });
+        let hits_it = |it: &TraceEvent| {
+            let What::FaultInjected { hits, .. } = &it.what else {
+                return false;
+            };
+            hits == &[node]
+        };
+        let scheduled = self.last(begun, hits_it);
+        self.add(scheduled, if is_asked { "command" } else { "fault" });
+        let hands_over = |it: &Notice| matches!(it, Notice::Voters(_) | Notice::Raft(_));
+        for (number, this) in self.between(begun, origin + 1) {
+            if is_asked && this.node == Some(node) && this.notices().any(hands_over) {
+                self.add(number, "hand-over");
+            }
+        }
+        self.circumstances(begun, number, [node; 2]);
+    }
+
+    /// If the step `origin` applied the removal of a node, adds the command that asked for it.
+    fn add_removal(&mut self, origin: usize, removed: NodeId) -> bool {
+        let applies = |it: &Notice| matches!(it, Notice::Removed { node, .. } if *node == removed);
+        if !self.record.all[origin].notices().any(applies) {
+            return false;
+        }
+        let removal = control::Command::RemoveNode { node: removed };
+        let asks = |it: &TraceEvent| match command(it) {
+            Some(Command::Propose { command, .. }) => *command == removal,
+            _ => false,
+        };
+        self.add(self.last(origin, asks), "command");
+        true
+    }
+
+    /// Explains a suspicion, and adds further suspicions of the same peer up to `until`.
+    fn explain_suspicion(&mut self, number: usize, peer: Peer, until: usize) {
+        let origin = self.origin(number, peer, "suspicion", |it| is_suspicion(it, peer));
+        for (number, this) in self.between(origin, until + 1) {
+            if is_suspicion(this, peer) {
+                self.add(number, "also suspected");
+            }
+        }
+        self.add(origin, "suspicion");
+        self.add_failed_probe(origin, peer, until);
+    }
+
+    /// Adds the failed probe that made a node accuse `peer`.
+    fn add_failed_probe(&mut self, origin: usize, peer: Peer, until: usize) {
+        let Some(accuser) = self.record.all[origin].node else {
+            return;
+        };
+        let answered = self.last_of(accuser, origin, |it| is_ack_of(it, peer.node));
+        self.add(answered, "last answer");
+        let by = |it: &TraceEvent| it.node == Some(accuser);
+        // The step that suspects a node pings it again, and a relay pings it for others.
+        let relays = |it: &TraceEvent| matches!(received(it), Some(Swim::PingReq(_)));
+        let pings = |it: &TraceEvent| ping_of(it, peer.node).filter(|_| by(it) && !relays(it));
+        let asks = |it: &TraceEvent| ping_req_of(it, peer.node);
+        // A node also pings to test its links, so the request to the relays identifies the probe
+        // best. Without relays there is only the ping, and without a connection not even that.
+        let asked = self.unrefuted(origin, Some(accuser), peer, |it| asks(it).is_some());
+        let asked = asked.filter(|asked| Some(*asked) > answered);
+        let probe = asked.or_else(|| self.last(origin, |it| pings(it).is_some()));
+        let event = probe.map(|probe| &self.record.all[probe]);
+        if let Some(number) = event.and_then(|it| asks(it).or_else(|| pings(it))) {
+            self.add(self.last(origin, |it| pings(it) == Some(number)), "probe");
+            for (step, this) in self.between(answered.unwrap_or(0), origin + 1) {
+                if let Some(part) = part_in_indirect_probe(this, number, accuser, peer.node) {
+                    self.add(step, part);
+                }
+            }
+        }
+        let since = answered.or(probe).unwrap_or(0);
+        self.circumstances(since, until, [accuser, peer.node]);
+    }
+
+    fn explain_leader(&mut self, number: usize, node: NodeId, term: Term) {
+        let campaigns = |it: &TraceEvent| {
+            // A transfer target skips the pre-vote.
+            let begins = |from, to| {
+                to == Role::PreCandidate || (from, to) == (Role::Follower, Role::Candidate)
+            };
+            changes_role(it, begins)
+        };
+        let begun = self.last_of(node, number, campaigns).unwrap_or(0);
+        let steps = self.between(begun, number);
+        for (number, this) in steps.filter(|(_, it)| it.node == Some(node)) {
+            if changes_role(this, |_, _| true) {
+                self.add(number, "role");
+            }
+            match this.received() {
+                Some(Message::Raft(Raft::PreVoteReply(r))) if r.granted && r.term == term => {
+                    self.add(number, "pre-vote");
+                }
+                Some(Message::Raft(Raft::VoteReply(r))) if r.granted && r.term == term => {
+                    self.add(number, "vote");
+                    self.add_cause(number, "vote given");
+                }
+                _ => {}
+            }
+        }
+        // The deciding vote reply is the fact's own event; add the step that sent it.
+        self.add_cause(number, "vote given");
+        self.add_transfer(begun, node);
+        self.add_former_leader(begun, number, node);
+    }
+
+    /// If the leader asked for the campaign `begun`, adds the step that says why it did.
+    fn add_transfer(&mut self, begun: usize, node: NodeId) {
+        let this = &self.record.all[begun];
+        let Some(Message::Raft(Raft::TimeoutNow(_))) = this.received() else {
+            return;
+        };
+        let begins = |it: &Notice| {
+            use raft::Notice::TransferBegun;
+            matches!(it, Notice::Raft(TransferBegun { to, .. }) if *to == node)
+        };
+        let transfer = self.last(begun, |it| it.node == this.peer && it.notices().any(begins));
+        self.add(transfer, "hand-over");
+    }
+
+    /// Explains why a node had no leader at `number`. Returns its last Raft event without a leader.
+    fn explain_no_leader(&mut self, number: usize, node: NodeId) -> usize {
+        let led = self.last_of(node, number + 1, |it| knows_leader(it) || it.is_start());
+        let mut since = self.between(led.unwrap_or(number), number + 1);
+        let lost = since.find(|(_, it)| finding(it, node, Fact::NoLeader).is_some());
+        let lost = lost.map_or(number, |(lost, _)| lost);
+        self.add(lost, "leader lost");
+        let until = next_leader(self.record, number, node).unwrap_or(self.record.all.len());
+        let is_raft = |it: &Notice| matches!(it, Notice::Raft(_));
+        let last = self.last_of(node, until, |it| it.notices().any(is_raft));
+        let last = last.map_or(lost, |last| last.max(lost));
+        // Hundreds of elections may fail alike: the last one stands for them.
+        let fails = |it: &Notice| {
+            matches!(
+                it,
+                Notice::Raft(raft::Notice::ElectionRepeated { .. } | raft::Notice::Waiting(_))
+            )
+        };
+        let failed = self.last_of(node, last + 1, |it| it.notices().any(fails));
+        self.add(failed.filter(|failed| *failed > lost), "election");
+        self.add_former_leader(lost, lost, node);
+        for voter in self.voters_known_to(node, last) {
+            self.circumstances(lost, lost, [node, voter]);
+            self.circumstances(lost, last, [node, voter]);
+        }
+        // Drop failed dials: a crash or a fault explains more.
+        self.found.retain(|_, part| *part != "dial failed");
+        last
+    }
+
+    fn voters_known_to(&self, node: NodeId, until: usize) -> Vec<NodeId> {
+        let earlier = self.record.all[..=until].iter().rev();
+        for this in earlier.filter(|it| it.node == Some(node)) {
+            if let What::Started { start, .. } = &this.what {
+                return start.node().view().raft().voters().iter().collect();
+            }
+            for notice in this.notices() {
+                if let Notice::Voters(voters) = notice {
+                    return voters.iter().collect();
+                }
+            }
+        }
+        Vec::new()
+    }
+
+    /// Adds the node's last heartbeat up to `begun`, and what happened to the leader that sent it.
+    /// If the node has led since then, adds its own step down instead, or its election if it
+    /// crashed as the leader.
+    fn add_former_leader(&mut self, begun: usize, number: usize, node: NodeId) {
+        let steps_down = |it: &TraceEvent| changes_role(it, |from, _| from == Role::Leader);
+        let last = self.last_of(node, begun + 1, |it| is_append(it) || steps_down(it));
+        let wins = |it: &TraceEvent| changes_role(it, |_, to| to == Role::Leader);
+        let last = last.max(self.last_of(node, begun, wins));
+        if let Some(own) = last.filter(|last| !is_append(&self.record.all[*last])) {
+            self.add(own, "former leader");
+            let ends = |it: &TraceEvent| it.node == Some(node) && (steps_down(it) || it.is_end());
+            let end = self.between(own, number).find(|(_, it)| ends(it));
+            let end = end.map_or(own, |(end, _)| end);
+            for voter in self.voters_known_to(node, own) {
+                self.circumstances(end, number, [node, voter]);
+            }
+        } else if let Some(heartbeat) = last {
+            self.add(heartbeat, "last heartbeat");
+            let former = self.record.all[heartbeat].peer.unwrap_or(node);
+            // It may have ended while that heartbeat was on its way.
+            let since = self.record.all[heartbeat].cause.unwrap_or(heartbeat);
+            for (number, this) in self.between(since, number) {
+                if this.node == Some(former) && steps_down(this) {
+                    self.add(number, "former leader");
+                }
+            }
+            self.circumstances(since, number, [node, former]);
+        }
+    }
+
+    /// Adds the events in `since..=until` that concern two nodes: changes of their connection,
+    /// starts and ends of their processes, and the faults in force.
+    fn circumstances(&mut self, since: usize, until: usize, nodes: [NodeId; 2]) {
+        let addresses = nodes.map(|node| address_of(&self.record.all[..=until], node));
+        // A long outage has dozens of failed dials. The last one of each node stands for them.
+        let mut failed_dials = BTreeMap::new();
+        for (number, this) in self.between(since, until + 1) {
+            let Some(node) = this.node.filter(|node| nodes.contains(node)) else {
+                continue;
+            };
+            let links = |notice: &Notice| {
+                matches!(notice, Notice::LinkUp { peer, .. } | Notice::LinkDown { peer }
+                    if peer.node != node && nodes.contains(&peer.node))
+            };
+            if this.notices().any(links) {
+                self.add(number, "connection");
+            } else if let Some(Event::DialFailed { address, .. }) = this.event()
+                && addresses.contains(&Some(*address))
+            {
+                failed_dials.insert(node, number);
+            } else if this.is_start()
+                || this.is_end()
+                || matches!(this.what, What::Paused(_) | What::Resumed)
+            {
+                self.add(number, "process");
+                self.add_cause(number, "fault");
+            }
+        }
+        for number in failed_dials.into_values() {
+            self.add(number, "dial failed");
+        }
+        // A process may seem to end before its last message, because a crash loses the unwritten
+        // tail of its recording.
+        for node in nodes {
+            if let Some(last) = self.last(since, |it| it.node == Some(node))
+                && let What::Paused(_) = self.record.all[last].what
+            {
+                self.add(last, "process");
+            }
+            let last = self.last_of(node, until + 1, |it| it.is_start() || it.is_end());
+            if let Some(ended) = last.filter(|last| self.record.all[*last].is_end()) {
+                self.add(ended, "process");
+                self.add_cause(ended, "fault");
+            }
+        }
+        self.add_faults(since, until, nodes);
+    }
+
+    /// Adds the faults that concern the nodes and are in force at some time in `since..=until`. An
+    /// instant fault, such as a reset, is in force only at its moment.
+    fn add_faults(&mut self, since: usize, until: usize, nodes: [NodeId; 2]) {
+        let from_ns = self.record.all[since].at_ns;
+        let is_planned = |it: &What| matches!(it, What::FaultInjected { .. } | What::Healed);
+        let events = self.between(0, until + 1);
+        let planned: Vec<_> = events.filter(|(_, it)| is_planned(&it.what)).collect();
+        for (index, (number, this)) in planned.iter().enumerate() {
+            let What::FaultInjected {
+                scheduled, hits, ..
+            } = &this.what
+            else {
+                continue;
+            };
+            let fault = &scheduled.fault;
+            // A crash is shown as the cause of the end of its process.
+            if fault.is_benign() || matches!(fault, Fault::Crash(..)) {
+                continue;
+            }
+            let concerns_all = hits.is_empty() || matches!(fault, Fault::Partition(_));
+            let lasts = match fault.lasting() == Lasting::Never {
+                true => 0,
+                false => scheduled.lasts.map_or(u64::MAX, |lasts| lasts.ns()),
+            };
+            let mut later = planned[index + 1..].iter();
+            let is_over = this.at_ns.saturating_add(lasts) < from_ns
+                || later.any(|(_, it)| it.at_ns < from_ns && is_ended_by(fault, hits, &it.what));
+            if !is_over && (concerns_all || hits.iter().any(|it| nodes.contains(it))) {
+                self.add(*number, "fault");
+            }
+        }
+    }
+}
+
+/// Whether a later event certainly ends a fault that hit these nodes. A repair of single links may
+/// not.
+fn is_ended_by(fault: &Fault, hit: &[NodeId], later: &What) -> bool {
+    let What::FaultInjected {
+        scheduled, hits, ..
+    } = later
+    else {
+        return matches!(later, What::Healed);
+    };
+    let is_mended = !hit.is_empty() && hit.iter().all(|it| hits.contains(it));
+    match (fault, &scheduled.fault) {
+        (Fault::Cut(_) | Fault::Partition(_), Fault::Partition(_)) => true,
+        (Fault::Cut(_) | Fault::Partition(_), Fault::Heal(links))
+        | (Fault::Network(..), Fault::Calm(links)) => *links == NetworkLinks::default(),
+        (Fault::Pause(_), Fault::Resume(_)) => hit == hits,
+        (Fault::Cut(links) | Fault::Network(links, _), Fault::Mend(_)) => {
+            is_mended && !links.from.is_empty() && !links.to.is_empty()
+        }
+        (Fault::Hostile(..), _) => false,
+        (fault, Fault::Mend(_)) => is_mended && !fault.is_of_network(),
+        (_, _) => false,
+    }
+}
+
+/// Puts a trace event into words, with those of its notices and messages that make it evidence.
+fn to_evidence(
+    record: &Record,
+    number: usize,
+    part: &'static str,
+    node: NodeId,
+    fact: Fact,
+) -> Evidence {
+    let this = &record.all[number];
+    let mut phrases = vec![formatting::trace_event(this)];
+    let is_about_leadership = matches!(fact, Fact::Leader | Fact::NoLeader) || part == "hand-over";
+    let concerns = |notice: &&Notice| concerns(notice, node) || is_about_leadership;
+    for notice in this.notices().filter(concerns) {
+        let change = formatting::notice_among(this.actions(), notice, this.sender());
+        phrases.push(change.to_string());
+    }
+    let sent = this.actions().iter().filter(|it| is_about(it, node, part));
+    phrases.extend(sent.filter_map(|it| formatting::action(this.actions(), it)));
+    Evidence {
+        number,
+        at_ns: this.at_ns,
+        node: this.node.map_or(0, |node| node.0),
+        part,
+        words: phrases.join("; "),
+    }
+}
+
+fn concerns(notice: &Notice, node: NodeId) -> bool {
+    if let Notice::Member(event) = notice {
+        return event.peer().node == node;
+    }
+    if let Notice::Removed { node: other, .. }
+    | Notice::Incompatible { node: other, .. }
+    | Notice::NotAdmitted { node: other } = notice
+    {
+        return *other == node;
+    }
+    matches!(notice, Notice::LinkUp { .. } | Notice::LinkDown { .. })
+}
+
+/// Whether the action is the reason why its trace event is evidence with the label `part`.
+fn is_about(action: &Action, node: NodeId, part: &str) -> bool {
+    let Action::Send { to, message, .. } = action else {
+        return false;
+    };
+    match (message, part) {
+        (Message::Membership(Swim::Ping(_)), "probe" | "relay's probe")
+        | (Message::Raft(Raft::VoteReply(_)), "vote given") => *to == node,
+        (Message::Membership(Swim::PingReq(ask)), "relay asked") => ask.target == node,
+        _ => false,
+    }
+}
+
+/// The first event after `from` by which a node knows a leader, or its process has ended.
+fn next_leader(record: &Record, from: usize, node: NodeId) -> Option<usize> {
+    let is_over = |it: &TraceEvent| knows_leader(it) || it.is_end();
+    let mut later = record.all.iter().skip(from + 1);
+    let found = later.position(|it| it.node == Some(node) && is_over(it))?;
+    Some(from + 1 + found)
+}
+
+fn knows_leader(this: &TraceEvent) -> bool {
+    let mut notices = this.notices();
+    notices.any(|it| matches!(it, Notice::Leadership(state) if state.leader.is_some()))
+}
+
+fn member_events(this: &TraceEvent) -> impl Iterator<Item = &MemberEvent> {
+    this.notices().filter_map(|notice| {
+        let Notice::Member(event) = notice else {
+            return None;
+        };
+        Some(event)
+    })
+}
+
+fn is_suspicion(this: &TraceEvent, of: Peer) -> bool {
+    member_events(this).any(|it| matches!(it, MemberEvent::Suspected { peer, .. } if *peer == of))
+}
+
+fn command(this: &TraceEvent) -> Option<&Command> {
+    let Event::Command { command, .. } = this.event()? else {
+        return None;
+    };
+    Some(command)
+}
+
+fn changes_role(this: &TraceEvent, is: impl Fn(Role, Role) -> bool) -> bool {
+    this.notices().any(|notice| {
+        matches!(notice, Notice::Raft(raft::Notice::RoleChanged { from, to, .. }) if is(*from, *to))
+    })
+}
+
+fn received(this: &TraceEvent) -> Option<&Swim> {
+    let Message::Membership(message) = this.received()? else {
+        return None;
+    };
+    Some(message)
+}
+
+fn is_ack_of(this: &TraceEvent, node: NodeId) -> bool {
+    matches!(received(this), Some(Swim::Ack(ack)) if ack.alive == node)
+}
+
+fn is_append(this: &TraceEvent) -> bool {
+    matches!(
+        this.received(),
+        Some(Message::Raft(Raft::Append(_) | Raft::Heartbeat(_)))
+    )
+}
+
+/// The probe number of the `Ping` that this event sent to `target`.
+fn ping_of(this: &TraceEvent, target: NodeId) -> Option<u64> {
+    this.sent().find_map(|sent| match sent {
+        (to, Message::Membership(Swim::Ping(it))) if to == target => Some(it.probe),
+        _ => None,
+    })
+}
+
+/// The probe number of the `PingReq` for `target` that this event sent.
+fn ping_req_of(this: &TraceEvent, target: NodeId) -> Option<u64> {
+    this.sent().find_map(|sent| match sent {
+        (_, Message::Membership(Swim::PingReq(ask))) => (ask.target == target).then_some(ask.probe),
+        _ => None,
+    })
+}
+
+/// The part of an event in an indirect probe: the request to the relays, its receipt, or a nack.
+fn part_in_indirect_probe(
+    this: &TraceEvent,
+    probe: u64,
+    accuser: NodeId,
+    target: NodeId,
+) -> Option<&'static str> {
+    let is_accuser = this.node == Some(accuser);
+    match received(this) {
+        _ if is_accuser && ping_req_of(this, target) == Some(probe) => Some("relay asked"),
+        Some(Swim::Nack(nack)) if is_accuser && nack.probe == probe => Some("nack"),
+        Some(Swim::PingReq(ask)) if this.peer == Some(accuser) => {
+            ((ask.probe, ask.target) == (probe, target)).then_some("relay's probe")
+        }
+        _ => None,
+    }
+}
+
+/// The address at which a member has last seen a node.
+fn address_of(all: &[TraceEvent], node: NodeId) -> Option<SocketAddr> {
+    let mut events = all.iter().rev().flat_map(member_events);
+    events.find_map(|event| match (event.peer().node == node, event) {
+        (true, MemberEvent::Moved { address, .. }) => Some(*address),
+        (true, MemberEvent::Joined(member)) => Some(member.address),
+        _ => None,
+    })
 }
 
 #[cfg(test)]

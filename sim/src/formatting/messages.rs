@@ -74,10 +74,8 @@ fn of_raft(message: &raft::Message) -> (&'static str, String) {
         M::Vote(m) => ("Vote", campaign(m.term, m.last_index, m.last_term)),
         M::VoteReply(m) => ("VoteReply", answer(m.granted, m.term)),
         M::Append(m) => {
-            let (text, after) = (
-                format!("of term {}, commit {}", m.term, m.commit),
-                m.prev_index,
-            );
+            let text = format!("of term {}, commit {}", m.term, m.commit);
+            let after = m.prev_index;
             match m.entries.len() {
                 0 => ("Heartbeat", format!("{text}, after {after}")),
                 count => ("Append", format!("{text}, {count} entries after {after}")),

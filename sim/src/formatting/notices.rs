@@ -47,25 +47,8 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
     match notice {
         Notice::Started { incarnation } => plain(format!("is ready, incarnation {incarnation}")),
         Notice::Member(event) => of_member_event(event, from),
-        Notice::Membership(membership::Notice::Refuting {
-            accuser,
-            incarnation,
-        }) => change(
-            format!("refutes, incarnation {incarnation}"),
-            accused_by(*accuser),
-        ),
-        Notice::Membership(membership::Notice::FlapDamped { accuser }) => change(
-            "dead too often, waits before it returns",
-            accused_by(*accuser),
-        ),
-        Notice::Membership(membership::Notice::PeerFault { from, fault }) => change(
-            format!("membership: {from} broke a rule"),
-            format!("{fault:?}"),
-        ),
+        Notice::Membership(notice) => of_membership(notice),
         Notice::View(view) => of_view(view),
-        Notice::Membership(membership::Notice::JoinRejected { by, reason }) => {
-            change(format!("rejected by {by}"), reason.to_string())
-        }
         Notice::NotAdmitted { node } => plain(format!("ignores {node}, no member")),
         Notice::Removed { node, at } => plain(format!("{node} is removed by entry {at}")),
         Notice::SessionsPlaced(buckets) => {
@@ -136,6 +119,28 @@ pub fn notice_among(actions: &[Action], told: &Notice, from: Option<NodeId>) -> 
     change
 }
 
+fn of_membership(notice: &membership::Notice) -> Change {
+    use membership::Notice as N;
+    match notice {
+        N::Refuting {
+            accuser,
+            incarnation,
+        } => change(
+            format!("refutes, incarnation {incarnation}"),
+            accused_by(*accuser),
+        ),
+        N::FlapDamped { accuser } => change(
+            "dead too often, waits before it returns",
+            accused_by(*accuser),
+        ),
+        N::PeerFault { from, fault } => change(
+            format!("membership: {from} broke a rule"),
+            format!("{fault:?}"),
+        ),
+        N::JoinRejected { by, reason } => change(format!("rejected by {by}"), reason.to_string()),
+    }
+}
+
 fn partition(status: &PartitionStatus) -> String {
     match status {
         PartitionStatus::Whole => "all reach each other".to_string(),
@@ -197,11 +202,8 @@ fn of_view(view: &membership::View) -> Change {
     // A boot that a later one has replaced is in `left`, and the later one in `joined`.
     let is_back = |old: &&Peer| view.joined.iter().any(|new| new.node == old.node);
     let back = view.left.iter().filter(is_back).count();
-    let (joined, left, died) = (
-        view.joined.len() - back,
-        view.left.len() - back,
-        view.died.len(),
-    );
+    let (joined, left) = (view.joined.len() - back, view.left.len() - back);
+    let died = view.died.len();
     let restarted = match back {
         0 => String::new(),
         back => format!("{back} restarted, "),
@@ -228,14 +230,15 @@ fn accusation(evidence: &membership::Evidence) -> String {
 
 /// Formats a Raft notice.
 fn of_raft_notice(notice: &raft::Notice) -> Change {
+    use raft::Notice as N;
     match notice {
-        raft::Notice::RoleChanged {
+        N::RoleChanged {
             from,
             to,
             term,
             cause: why,
         } => change(format!("term {term} {from:?}→{to:?}"), cause(*why)),
-        raft::Notice::ElectionRepeated {
+        N::ElectionRepeated {
             term,
             attempts,
             granted,
@@ -244,36 +247,30 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
             format!("term {term} is not won"),
             format!("attempt {attempts}: {granted} for, {refused} against, the others silent"),
         ),
-        raft::Notice::Removed { term } => {
-            change(format!("term {term} steps down"), "it is no longer a voter")
-        }
-        raft::Notice::TransferBegun { to, why } => {
-            change(format!("hands over to {to}"), format!("{why:?}"))
-        }
-        raft::Notice::TransferEnded { to, outcome } => match outcome {
+        N::Removed { term } => change(format!("term {term} steps down"), "it is no longer a voter"),
+        N::TransferBegun { to, why } => change(format!("hands over to {to}"), format!("{why:?}")),
+        N::TransferEnded { to, outcome } => match outcome {
             Ok(()) => plain(format!("has handed over to {to}")),
             Err(refused) => change(format!("did not hand over to {to}"), refused.to_string()),
         },
-        raft::Notice::SnapshotTaken { index, bytes } => {
-            plain(format!("snapshot of {index}, {bytes} bytes"))
-        }
-        raft::Notice::SnapshotInstalled { from, index, bytes } => change(
+        N::SnapshotTaken { index, bytes } => plain(format!("snapshot of {index}, {bytes} bytes")),
+        N::SnapshotInstalled { from, index, bytes } => change(
             format!("installs the snapshot of {index}, {bytes} bytes"),
             format!("{from} does not keep the log before it"),
         ),
-        raft::Notice::Rebuilding { leader } => {
+        N::Rebuilding { leader } => {
             change(format!("asks {leader} to demote it"), "its disk was lost")
         }
-        raft::Notice::Rebuilt { at } => change(
+        N::Rebuilt { at } => change(
             "is rebuilt, and may vote again",
             format!("entry {at} demoted it"),
         ),
-        raft::Notice::Bootstrapped => change(
+        N::Bootstrapped => change(
             "bootstraps the cluster",
             "all initial voters are there, and none has seen one",
         ),
-        raft::Notice::Waiting(waiting) => change("takes no part yet", waiting.to_string()),
-        raft::Notice::PeerFault { from, fault } => {
+        N::Waiting(waiting) => change("takes no part yet", waiting.to_string()),
+        N::PeerFault { from, fault } => {
             change(format!("raft: {from} broke a rule"), format!("{fault:?}"))
         }
     }
@@ -313,9 +310,7 @@ fn of_member_event(event: &MemberEvent, from: Option<NodeId>) -> Change {
     };
     if let Some(from) = from {
         let comma = if change.why.is_empty() { "" } else { ", " };
-        change
-            .why
-            .push_str(&format!("{comma}on a message from {from}"));
+        change.why += &format!("{comma}on a message from {from}");
     }
     change
 }
