@@ -58,35 +58,25 @@ struct ModelBuilder {
 
 impl ModelBuilder {
     fn new(record: &Record) -> ModelBuilder {
-        let nodes = record.nodes();
-        let lane = |node| nodes.binary_search(&node).map_or(0, lane_id);
-        let cuts = record.links.iter().map(|network_link| Cut {
-            at: network_link.at_ns / 1_000,
-            from: lane(network_link.from),
-            to: lane(network_link.to),
-            is_cut: network_link.is_cut,
-        });
-        let view_model = ViewModel {
-            lanes: vec![Lane::default(); nodes.len()],
-            cuts: cuts.collect(),
-            nodes,
-            end: record.end_ns / 1_000,
-            ..ViewModel::default()
-        };
-        ModelBuilder {
-            view_model,
-            ..ModelBuilder::default()
+        let mut builder = ModelBuilder::default();
+        let model = &mut builder.view_model;
+        model.nodes = record.nodes();
+        model.lanes = vec![Lane::default(); model.nodes.len()];
+        model.end = record.end_ns / 1_000;
+        for link in &record.links {
+            model.cuts.push(Cut {
+                at: link.at_ns / 1_000,
+                from: model.lane_of(link.from).unwrap_or(0),
+                to: model.lane_of(link.to).unwrap_or(0),
+                is_cut: link.is_cut,
+            });
         }
-    }
-
-    /// The index of a node's lane. A node that never started has none.
-    fn lane_of(&self, node: NodeId) -> Option<usize> {
-        self.view_model.nodes.binary_search(&node).ok()
+        builder
     }
 
     fn on_trace_event(&mut self, at: usize, this: &TraceEvent, boots: &ReplayedNodes<'_>) {
-        let Some((node, lane)) = this.node.and_then(|node| Some((node, self.lane_of(node)?)))
-        else {
+        let lane = this.node.and_then(|node| self.view_model.lane_of(node));
+        let (Some(node), Some(lane)) = (this.node, lane) else {
             return self.on_simulation_event(this);
         };
         let kind = match &this.what {
@@ -98,7 +88,14 @@ impl ModelBuilder {
                     sent.delivery = Delivery::Delivered(latency);
                 }
                 for action in &step.actions {
-                    self.on_action(at, this, (node, lane), action);
+                    if let Action::Send { to, message, .. } = action {
+                        self.on_send(at, this, lane, *to, message);
+                    } else if let Action::Notify(notice) = action {
+                        let change = formatting::notice_among(&step.actions, notice, None);
+                        self.mark(this.at_ns, lane, notice.name(), change.to_string());
+                    } else if let Action::Reply { ticket, answer } = action {
+                        self.on_reply(this, node, *ticket, answer);
+                    }
                 }
                 self.on_command(node, &step.event);
                 None
@@ -114,8 +111,7 @@ impl ModelBuilder {
             What::FaultInjected { .. } | What::Paused(_) | What::Healed | What::Violated(_) => None,
         };
         if let Some(kind) = kind {
-            let text = formatting::trace_event(this);
-            self.mark(this.at_ns, lane_id(lane), kind, text);
+            self.mark(this.at_ns, lane, kind, formatting::trace_event(this));
         }
         self.record_state(this.at_ns, node, boots);
     }
@@ -136,27 +132,8 @@ impl ModelBuilder {
         }
     }
 
-    fn on_action(&mut self, at: usize, this: &TraceEvent, who: (NodeId, usize), action: &Action) {
-        let (node, lane) = who;
-        if let Action::Send { to, message, .. } = action {
-            self.on_send(at, this, lane, *to, message);
-        } else if let Action::Notify(notice) = action {
-            let text = formatting::notice_among(this.actions(), notice, None).to_string();
-            self.mark(this.at_ns, lane_id(lane), notice.name(), text);
-        } else if let Action::Reply { ticket, answer } = action {
-            self.on_reply(this, node, *ticket, answer);
-        }
-    }
-
-    fn on_send(
-        &mut self,
-        at: usize,
-        this: &TraceEvent,
-        lane: usize,
-        to: NodeId,
-        message: &Message,
-    ) {
-        let Some(lane_to) = self.lane_of(to) else {
+    fn on_send(&mut self, at: usize, this: &TraceEvent, lane: u64, to: NodeId, message: &Message) {
+        let Some(lane_to) = self.view_model.lane_of(to) else {
             return;
         };
         let open = self.in_flight.entry((at, to, digest(message))).or_default();
@@ -164,8 +141,8 @@ impl ModelBuilder {
         let (name, text) = formatting::name_and_text(message);
         self.view_model.messages.push(Sent {
             at: this.at_ns / 1_000,
-            from: lane_id(lane),
-            to: lane_id(lane_to),
+            from: lane,
+            to: lane_to,
             kind: (name, family(message)),
             is_folded: is_routine(message),
             text,
@@ -183,10 +160,8 @@ impl ModelBuilder {
     }
 
     fn on_command(&mut self, node: NodeId, event: &Input) {
-        let Input::Command { ticket, command } = event else {
-            return;
-        };
-        if let Command::Propose { request, command } = command
+        if let Input::Command { ticket, command } = event
+            && let Command::Propose { request, command } = command
             && let ControlCommand::Write { .. } | ControlCommand::WriteIf { .. } = command
         {
             let name = request.map_or("a write".to_string(), |(client, request)| {
@@ -218,25 +193,25 @@ impl ModelBuilder {
     }
 
     fn on_condition(&mut self, change: &ConditionChange, boots: &ReplayedNodes<'_>) {
-        let Some(lane) = self.lane_of(change.node) else {
+        let Some(lane) = self.view_model.lane_of(change.node) else {
             return;
         };
         let before = self.conditions.insert(change.node, change.condition);
         if change.condition.is_paused && !before.unwrap_or_default().is_paused {
             let text = "process stands still".to_string();
-            self.mark(change.at_ns, lane_id(lane), "pause", text);
+            self.mark(change.at_ns, lane, "pause", text);
         }
         self.record_state(change.at_ns, change.node, boots);
     }
 
     /// Appends the node's state to its lane if the state changed.
     fn record_state(&mut self, at_ns: u64, node: NodeId, boots: &ReplayedNodes<'_>) {
-        let Some(lane) = self.lane_of(node) else {
+        let Some(lane) = self.view_model.lane_of(node) else {
             return;
         };
-        let lane = &mut self.view_model.lanes[lane];
+        let lane = &mut self.view_model.lanes[lane as usize - 1];
         let condition = self.conditions.get(&node).copied().unwrap_or_default();
-        let base = State {
+        let mut state = State {
             up: match self.unrecorded.contains(&node) {
                 true => ProcessState::Unrecorded,
                 false => ProcessState::Down,
@@ -246,9 +221,9 @@ impl ModelBuilder {
             is_disk_slow: condition.is_disk_slow,
             ..State::default()
         };
-        let state = boots
-            .get(node)
-            .map_or(base.clone(), |boot| state(base, boot));
+        if let Some(boot) = boots.get(node) {
+            read_node(boot, &mut state);
+        }
         if state != lane.state || lane.changes.is_empty() {
             let changes = state.changes_since(&lane.state);
             lane.changes.push((at_ns / 1_000, changes));
@@ -277,18 +252,14 @@ impl ModelBuilder {
     }
 }
 
-fn lane_id(lane: usize) -> u64 {
-    lane as u64 + 1
-}
-
-fn state(mut state: State, boot: &ReplayedNode) -> State {
+/// Fills in what a running node knows.
+fn read_node(boot: &ReplayedNode, state: &mut State) {
     let view = boot.node.view();
     let (raft, soft_state) = (view.raft(), view.raft().soft_state());
     state.boot = boot.number;
-    state.up = if view.is_started() {
-        ProcessState::Running
-    } else {
-        ProcessState::Starting
+    state.up = match view.is_started() {
+        true => ProcessState::Running,
+        false => ProcessState::Starting,
     };
     state.term = soft_state.term.0;
     state.role = role(soft_state.role);
@@ -297,21 +268,15 @@ fn state(mut state: State, boot: &ReplayedNode) -> State {
     state.commit = raft.commit().0;
     state.last = raft.last_index().0;
     state.incarnation = view.membership().incarnation().to_string();
-    let members = view.membership().members();
-    state.members = members
-        .map(|member| (member.node.0, member_state_code(member.state)))
-        .collect();
-    let roles = view.control().state().roles().iter();
-    state.roles = roles
-        .map(|(name, role)| {
-            let holder = role.holder.map(|peer| peer.to_string());
-            (name.to_string(), (holder, role.epoch.0))
-        })
-        .collect();
-    let known = view.membership().members().map(|member| member.node);
-    let linked = known.filter(|node| view.link(*node).is_some());
-    state.links = linked.map(|node| node.0).collect();
-    state
+    for member in view.membership().members() {
+        let node = member.node;
+        state.members.insert(node.0, member_code(member.state));
+        state.links.extend(view.link(node).map(|_| node.0));
+    }
+    for (name, role) in view.control().state().roles().iter() {
+        let holder = role.holder.map(|peer| peer.to_string());
+        state.roles.insert(name.to_string(), (holder, role.epoch.0));
+    }
 }
 
 fn role(role: Role) -> &'static str {
@@ -324,7 +289,7 @@ fn role(role: Role) -> &'static str {
     }
 }
 
-fn member_state_code(state: membership::State) -> char {
+fn member_code(state: membership::State) -> char {
     match state {
         membership::State::Alive => 'a',
         membership::State::Suspect => 's',

@@ -105,13 +105,8 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
     let messages_left_out = (view_model.messages.len() - kept.len()) as u64;
     let kept_events = select_events(&view_model.events, from_us, to_us);
     let events_left_out = view_model.events.len() - kept_events.len();
-    let count = |kind| {
-        view_model
-            .events
-            .iter()
-            .filter(|it| it.kind == kind)
-            .count()
-    };
+    let event_kinds = || view_model.events.iter().map(|it| it.kind);
+    let count = |kind| event_kinds().filter(|it| *it == kind).count();
     let kinds: BTreeSet<_> = kept.iter().map(|sent| sent.kind).collect();
     let kinds: Vec<_> = kinds.into_iter().collect();
     let violation = caption.violation.as_ref().map(|violation| {
@@ -121,8 +116,8 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
     let data = json!({
         "name": caption.name,
         "detail": caption.detail,
-        "nodes": view_model.nodes.iter().map(|node| node.0).collect::<Vec<_>>(),
-        "voters": view_model.voters.iter().map(|node| node.0).collect::<Vec<_>>(),
+        "nodes": column(&view_model.nodes, |node| node.0),
+        "voters": column(&view_model.voters, |node| node.0),
         "end": view_model.end,
         "trace": caption.trace,
         "checked": caption.is_checked,
@@ -130,13 +125,13 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
         "violation": violation,
         "unmet": caption.unmet,
         "kinds": kinds,
-        "lanes": view_model.lanes.iter().map(lane).collect::<Vec<_>>(),
+        "lanes": column(&view_model.lanes, lane),
         "events": events(&kept_events),
         "events_left_out": events_left_out,
         "acked": count("acked"),
         "stale": count("stale"),
-        "cuts": cuts(view_model),
-        "messages": columns(&kept, &kinds),
+        "cuts": column(&view_model.cuts, |it| [it.at, it.from, it.to, u64::from(it.is_cut)]),
+        "messages": message_columns(&kept, &kinds),
         "left_out": messages_left_out,
     });
     let title = format!("{} · {}", caption.name, caption.detail);
@@ -206,45 +201,42 @@ fn deltas(moments: impl Iterator<Item = u64>) -> Vec<u64> {
         .collect()
 }
 
+/// One field of each row.
+fn column<R, T>(rows: impl IntoIterator<Item = R>, field: impl Fn(R) -> T) -> Vec<T> {
+    rows.into_iter().map(field).collect()
+}
+
 fn lane(lane: &Lane) -> Value {
     let at = deltas(lane.changes.iter().map(|(at, _)| *at));
-    let changes: Vec<_> = lane.changes.iter().map(|(_, changes)| changes).collect();
-    json!({ "at": at, "changes": changes })
+    json!({ "at": at, "changes": column(&lane.changes, |(_, changes)| changes) })
 }
 
 fn events(events: &[&Event]) -> Value {
     json!({
         "at": deltas(events.iter().map(|event| event.at)),
-        "node": events.iter().map(|event| event.lane).collect::<Vec<_>>(),
-        "kind": events.iter().map(|event| event.kind).collect::<Vec<_>>(),
-        "text": events.iter().map(|event| &event.text).collect::<Vec<_>>(),
+        "node": column(events, |event| event.lane),
+        "kind": column(events, |event| event.kind),
+        "text": column(events, |event| &event.text),
     })
-}
-
-fn cuts(view_model: &ViewModel) -> Vec<Value> {
-    let cuts = view_model.cuts.iter();
-    cuts.map(|cut| json!([cut.at, cut.from, cut.to, u8::from(cut.is_cut)]))
-        .collect()
 }
 
 /// Encodes the messages by column. `kind` is an index into `kinds`. `delivery` is the latency, -1
 /// for lost, -2 for still in flight, or -3 for unknown.
-fn columns(messages: &[&Sent], kinds: &[(&str, &str)]) -> Value {
+fn message_columns(messages: &[&Sent], kinds: &[(&str, &str)]) -> Value {
     let delivery = |sent: &&Sent| match sent.delivery {
         Delivery::Delivered(us) => json!(us),
         Delivery::Lost => json!(-1),
         Delivery::InFlight => json!(-2),
         Delivery::Unknown => json!(-3),
     };
-    let messages = || messages.iter();
     json!({
-        "at": deltas(messages().map(|sent| sent.at)),
-        "from": messages().map(|sent| sent.from).collect::<Vec<_>>(),
-        "to": messages().map(|sent| sent.to).collect::<Vec<_>>(),
-        "kind": messages().map(|sent| kinds.binary_search(&sent.kind).ok()).collect::<Vec<_>>(),
-        "folded": messages().map(|sent| u8::from(sent.is_folded)).collect::<Vec<_>>(),
-        "delivery": messages().map(delivery).collect::<Vec<_>>(),
-        "text": messages().map(|sent| &sent.text).collect::<Vec<_>>(),
+        "at": deltas(messages.iter().map(|sent| sent.at)),
+        "from": column(messages, |sent| sent.from),
+        "to": column(messages, |sent| sent.to),
+        "kind": column(messages, |sent| kinds.binary_search(&sent.kind).ok()),
+        "folded": column(messages, |sent| u8::from(sent.is_folded)),
+        "delivery": column(messages, delivery),
+        "text": column(messages, |sent| &sent.text),
     })
 }
 

@@ -9,18 +9,18 @@ use quorate_core::id::NodeId;
 
 use serde_json::{Map, Value};
 
-/// Whether a process runs.
+/// Whether a process runs. The page gets the number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProcessState {
     /// There is no process.
     #[default]
-    Down,
+    Down = 0,
     /// It runs but may not send yet, because its start is not durable.
-    Starting,
+    Starting = 1,
     /// It runs.
-    Running,
+    Running = 2,
     /// Its recording ended while it ran.
-    Unrecorded,
+    Unrecorded = -1,
 }
 
 /// A node at one moment, as far as the page shows it.
@@ -59,15 +59,9 @@ pub struct State {
 impl State {
     /// The state as flat fields: one for each member (`m3`) and role (`r:primary`).
     fn fields(&self) -> Map<String, Value> {
-        let up = match self.up {
-            ProcessState::Unrecorded => -1,
-            ProcessState::Down => 0,
-            ProcessState::Starting => 1,
-            ProcessState::Running => 2,
-        };
         let mut fields = Map::new();
         let mut put = |key: &str, value: Value| fields.insert(key.to_string(), value);
-        put("up", up.into());
+        put("up", (self.up as i8).into());
         put("boot", self.boot.into());
         put("paused", self.paused.into());
         put("slow", self.is_disk_slow.into());
@@ -94,10 +88,8 @@ impl State {
         let (new, old) = (self.fields(), earlier.fields());
         let gone = old.keys().filter(|key| !new.contains_key(*key));
         let mut changes: Map<String, Value> = gone.map(|k| (k.clone(), Value::Null)).collect();
-        let changed = new
-            .into_iter()
-            .filter(|(key, value)| old.get(key) != Some(value));
-        changes.extend(changed);
+        let is_changed = |(key, value): &(String, Value)| old.get(key) != Some(value);
+        changes.extend(new.into_iter().filter(is_changed));
         changes
     }
 }
@@ -186,6 +178,14 @@ pub struct ViewModel {
     pub messages: Vec<Sent>,
     /// When the run ended.
     pub end: u64,
+}
+
+impl ViewModel {
+    /// The number of a node's lane. A node that never started has none.
+    pub(super) fn lane_of(&self, node: NodeId) -> Option<u64> {
+        let index = self.nodes.binary_search(&node).ok()?;
+        Some(index as u64 + 1)
+    }
 }
 
 #[cfg(test)]
