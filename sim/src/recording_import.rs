@@ -186,17 +186,14 @@ pub fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, ImportError> {
             boot => boots.push(boot?),
         }
     }
-    boots.sort_by_key(|boot: &ReplayedBoot| boot.peer);
+    boots.sort_by_key(|boot: &ReplayedBoot| boot.info.boot);
     check(&boots)?;
     let (connections, matches) = connections::pair(&boots);
-    let line = clock::align(&boots, &matches);
+    let line = clock::align(&mut boots, &matches);
     let record = merge::merge(&boots, &connections, &matches, &line);
-    let recorded_boots = boots.iter().zip(&line.places);
     Ok(ImportedRecordings {
         record,
-        recorded_boots: recorded_boots
-            .map(|(boot, place)| boot.recorded_boot(*place))
-            .collect(),
+        recorded_boots: boots.into_iter().map(|boot| boot.info).collect(),
         skipped,
         unix_ns: line.unix_ns,
         drift_ns: line.drift_ns,
@@ -245,19 +242,15 @@ fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ImportError> {
 /// Checks that all boots belong to one cluster and that none appears twice.
 fn check(boots: &[ReplayedBoot]) -> Result<(), ImportError> {
     for pair in boots.windows(2) {
-        let files = || [pair[0].file.clone(), pair[1].file.clone()];
-        if pair[0].peer == pair[1].peer {
-            return Err(ImportError::Twice {
-                boot: pair[0].peer,
-                files: files(),
-            });
+        let pair = [&pair[0], &pair[1]];
+        let files = pair.map(|it| it.info.file.clone());
+        let [boot, next] = pair.map(|it| it.info.boot);
+        if boot == next {
+            return Err(ImportError::Twice { boot, files });
         }
-        let clusters = [&pair[0], &pair[1]].map(|boot| boot.start.config.cluster.clone());
+        let clusters = pair.map(|it| it.start.config.cluster.clone());
         if clusters[0] != clusters[1] {
-            return Err(ImportError::Clusters {
-                files: files(),
-                clusters,
-            });
+            return Err(ImportError::Clusters { files, clusters });
         }
     }
     Ok(())

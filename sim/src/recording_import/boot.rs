@@ -1,12 +1,11 @@
 //! Replays the recording of one boot to its end.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use quorate_core::id::Peer;
 use quorate_core::node::Event;
-use quorate_core::recording::{Fingerprint, Replay, ReplayError, Start, Tail};
+use quorate_core::recording::{Replay, ReplayError, Start, Tail};
 use quorate_core::time::Time;
 
 use super::clock::Alignment;
@@ -21,17 +20,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// A boot with all its replayed steps.
 #[derive(Clone, Debug)]
 pub(super) struct ReplayedBoot {
-    pub(super) file: PathBuf,
-    pub(super) peer: Peer,
+    /// What the import reports of it. `clock::align` finds its place.
+    pub(super) info: RecordedBoot,
     pub(super) start: Start,
     pub(super) unix_ns: Option<u64>,
     pub(super) steps: Vec<Step>,
     /// The length of each pause, by the index of the step that ends it.
     pub(super) pauses: BTreeMap<usize, Span>,
-    pub(super) tail: Tail,
-    panic: Option<String>,
-    made_by: String,
-    fingerprint: Fingerprint,
 }
 
 impl ReplayedBoot {
@@ -77,36 +72,28 @@ impl ReplayedBoot {
             Ok(ended) => ended.map(|()| None)?,
             Err(message) => Some(describe_panic(&replay, &message)),
         };
-        Ok(ReplayedBoot {
+        let info = RecordedBoot {
             file: file.to_owned(),
-            peer: replay.node().view().me(),
+            boot: replay.node().view().me(),
+            made_by: replay.made_by().to_string(),
+            steps: steps.len() as u64,
+            fingerprint: replay.fingerprint(),
+            tail: replay.tail().unwrap_or(Tail::Cut { torn: 0 }),
+            panic,
+            place: Alignment::default(),
+        };
+        Ok(ReplayedBoot {
+            info,
             start: replay.start().clone(),
             unix_ns: replay.unix_ns(),
             steps,
             pauses,
-            tail: replay.tail().unwrap_or(Tail::Cut { torn: 0 }),
-            panic,
-            made_by: replay.made_by().to_string(),
-            fingerprint: replay.fingerprint(),
         })
     }
 
     /// The time of its last step, by its own clock.
     pub(super) fn end(&self) -> Time {
         self.steps.last().map_or(self.start.now, |step| step.now)
-    }
-
-    pub(super) fn recorded_boot(&self, place: Alignment) -> RecordedBoot {
-        RecordedBoot {
-            file: self.file.clone(),
-            boot: self.peer,
-            made_by: self.made_by.clone(),
-            steps: self.steps.len() as u64,
-            fingerprint: self.fingerprint,
-            tail: self.tail,
-            panic: self.panic.clone(),
-            place,
-        }
     }
 }
 
@@ -127,8 +114,7 @@ fn describe_divergence(replay: &Replay<'_>, error: &ReplayError) -> Option<Strin
     let step = replay.last()?;
     let mut text = format!("\n    told: {}", formatting::event(step.event, None, None));
     for action in formatting::actions(step.actions) {
-        text.push_str("\n    did now: ");
-        text.push_str(&action);
+        text += &format!("\n    did now: {action}");
     }
     Some(text)
 }

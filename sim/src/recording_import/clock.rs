@@ -33,8 +33,6 @@ pub struct Alignment {
 /// The common timeline of all boots.
 #[derive(Clone, Debug)]
 pub(super) struct Timeline {
-    /// The position of each boot.
-    pub(super) places: Vec<Alignment>,
     /// The offset from each boot's own clock to the timeline.
     shifts: Vec<i128>,
     pub(super) unix_ns: Option<u64>,
@@ -54,7 +52,8 @@ const MEASURED_MAX: usize = 200;
 /// `bounds[a][b]` is a lower bound on the clock offset of boot `b` minus that of boot `a`.
 type Bounds = Vec<Vec<Option<i128>>>;
 
-pub(super) fn align(boots: &[ReplayedBoot], matches: &Matches) -> Timeline {
+/// Makes the timeline, and gives each boot its place on it.
+pub(super) fn align(boots: &mut [ReplayedBoot], matches: &Matches) -> Timeline {
     let known = boots.iter().filter_map(|boot| boot.unix_ns).min();
     let wall = |boot: &ReplayedBoot| i128::from(boot.unix_ns.or(known).unwrap_or(0));
     let given: Vec<i128> = boots.iter().map(wall).collect();
@@ -64,21 +63,20 @@ pub(super) fn align(boots: &[ReplayedBoot], matches: &Matches) -> Timeline {
     let zero = boots.iter().zip(&moved).map(begin).min().unwrap_or(0);
     let shifts: Vec<i128> = moved.iter().map(|shift| shift - zero).collect();
     let longest = longest_paths(&bounds);
-    let places = boots.iter().enumerate().map(|(index, boot)| {
+    for (index, boot) in boots.iter_mut().enumerate() {
         let at = |own: u64| clamped(shifts[index] + i128::from(own));
         let distance = moved[index] - moved[0];
         let least = longest.as_ref().and_then(|paths| paths[0][index]);
         let most = longest.as_ref().and_then(|paths| paths[index][0]);
-        Alignment {
+        boot.info.place = Alignment {
             from_ns: at(boot.start.now.as_nanos()),
             until_ns: at(boot.end().as_nanos()),
             moved_ns: clamped(moved[index] - given[index]),
             earlier_ns: least.map(|least| clamped(distance - least)),
             later_ns: most.map(|most| clamped(-most - distance)),
-        }
-    });
+        };
+    }
     Timeline {
-        places: places.collect(),
         shifts,
         unix_ns: known.map(|_| clamped(zero)),
         drift_ns: clamped(drift),
@@ -102,7 +100,7 @@ fn bounds(boots: &[ReplayedBoot], matches: &Matches, slack: i128) -> Bounds {
         require(*sender, sent, *receiver, received, slack);
     }
     for (index, pair) in boots.windows(2).enumerate() {
-        if pair[0].peer.node == pair[1].peer.node {
+        if pair[0].info.boot.node == pair[1].info.boot.node {
             require(index, pair[0].end(), index + 1, pair[1].start.now, 0);
         }
     }

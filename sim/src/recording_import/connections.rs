@@ -108,7 +108,7 @@ fn ends_of(index: usize, this: &ReplayedBoot) -> Vec<LocalEnd> {
             seen.push(LocalEnd {
                 index,
                 link: *link,
-                from: this.peer,
+                from: this.info.boot,
                 to: *peer,
                 is_dialed: *dialed,
                 sent: BTreeMap::new(),

@@ -1,6 +1,6 @@
 //! Merges the steps of all boots in timeline order, but always puts a send before its receive.
 
-use quorate_core::id::NodeId;
+use quorate_core::id::{NodeId, Peer};
 
 use super::boot::ReplayedBoot;
 use super::clock::Timeline;
@@ -62,12 +62,9 @@ impl Merge<'_> {
     fn take(&mut self, index: usize) {
         let mut open = vec![index];
         while let Some(index) = open.last().copied() {
-            match self
-                .pending_sender(index)
-                .filter(|sender| !open.contains(sender))
-            {
-                Some(sender) => open.push(sender),
-                None => {
+            match self.pending_sender(index) {
+                Some(sender) if !open.contains(&sender) => open.push(sender),
+                _ => {
                     self.take_one(index);
                     // A sender may have more to catch up with.
                     open.pop();
@@ -89,10 +86,11 @@ impl Merge<'_> {
             return;
         };
         self.now_ns = self.now_ns.max(at_ns);
-        let (this, node) = (&self.boots[index], self.boots[index].peer.node);
+        let this = &self.boots[index];
+        let Peer { node, boot } = this.info.boot;
         let Some(number) = self.taken[index] else {
             self.taken[index] = Some(0);
-            let (boot, start) = (this.peer.boot, Box::new(this.start.clone()));
+            let start = Box::new(this.start.clone());
             let started = What::Started { boot, start };
             self.record.noted(self.now_ns, Some(node), started);
             return self.end(index);
@@ -127,9 +125,9 @@ impl Merge<'_> {
         if self.taken[index] != Some(this.steps.len()) {
             return;
         }
-        let ended = What::Ended(this.tail);
-        self.record.noted(self.now_ns, Some(this.peer.node), ended);
-        if !What::Ended(this.tail).is_recorder_stop() {
+        let (node, ended) = (this.info.boot.node, What::Ended(this.info.tail));
+        self.record.noted(self.now_ns, Some(node), ended);
+        if !What::Ended(this.info.tail).is_recorder_stop() {
             let ends: Vec<_> = self.connections[index].values().copied().collect();
             self.record.closed(&ends);
         }
