@@ -75,8 +75,9 @@ impl Row {
 }
 
 /// The result of a benchmark case.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Outcome {
+    case: &'static str,
     /// The figures.
     pub rows: Vec<Row>,
     /// What went wrong: a benchmark of a broken cluster measures nothing.
@@ -84,12 +85,35 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    fn add_violations(&mut self, reports: &[Report]) {
+    /// Begins the outcome of a case with the violations of its runs.
+    fn new(case: &'static str, reports: &[Report]) -> Outcome {
         let violated = reports.iter().filter_map(|report| {
             let violation = report.violation.as_ref()?;
             Some(format!("{}: {violation}", report.name))
         });
-        self.problems.extend(violated);
+        Outcome {
+            case,
+            rows: Vec::new(),
+            problems: violated.collect(),
+        }
+    }
+
+    fn add(&mut self, figure: &str, value: f64, unit: &'static str) {
+        self.rows.push(Row::new(self.case, figure, value, unit));
+    }
+
+    fn add_with_goal(&mut self, figure: &str, value: f64, unit: &'static str, goal: Goal) {
+        let row = Row::new(self.case, figure, value, unit);
+        self.rows.push(row.with_goal(goal));
+    }
+
+    fn add_usage(&mut self, used: &Usage) {
+        if let Some(cpu) = used.cpu {
+            self.add("processor time", cpu.as_secs_f64(), "s");
+        }
+        if let Some(peak) = used.peak_bytes {
+            self.add("peak memory", ratio(peak, 1 << 20), "MiB");
+        }
     }
 }
 
@@ -106,7 +130,6 @@ fn chaos_plans(count: usize) -> Vec<Plan> {
 /// Five nodes under chaos, on this many threads.
 #[must_use]
 pub fn chaos(threads: usize, count: usize) -> Outcome {
-    const CASE: &str = "five nodes under chaos";
     let plans = chaos_plans(count);
     let mut reports = Vec::new();
     let run = |plan| des::run(plan, Options::default());
@@ -116,47 +139,37 @@ pub fn chaos(threads: usize, count: usize) -> Outcome {
         true
     });
     let used = meter.stop();
-    let mut outcome = Outcome::default();
-    outcome.add_violations(&reports);
-    let simulated: u64 = reports.iter().map(|r| r.totals.simulated_ns).sum();
-    let hours = seconds(Duration::from_nanos(simulated)) / 3_600.0;
-    let mut steps = Steps::default();
-    reports
-        .iter()
-        .for_each(|report| steps.add(&report.totals.steps));
-    let rows = &mut outcome.rows;
-    let per_minute = hours * 60.0 / seconds(used.wall);
-    let row = Row::new(CASE, "simulated hours per minute", per_minute, "h/min");
-    rows.push(row.with_goal(Goal::AtLeast(50.0)));
+    let mut outcome = Outcome::new("five nodes under chaos", &reports);
+    let (mut simulated, mut steps) = (Duration::ZERO, Steps::default());
+    for report in &reports {
+        simulated += Duration::from_nanos(report.totals.simulated_ns);
+        steps.add(&report.totals.steps);
+    }
+    let hours = simulated.as_secs_f64() / 3_600.0;
+    let per_minute = |time: Duration| hours * 60.0 / time.as_secs_f64();
+    let name = "simulated hours per minute";
+    outcome.add_with_goal(name, per_minute(used.wall), "h/min", Goal::AtLeast(50.0));
     if let Some(cpu) = used.cpu {
-        let per_minute = hours * 60.0 / seconds(cpu);
         let name = "simulated hours per processor minute";
-        rows.push(Row::new(CASE, name, per_minute, "h/min"));
+        outcome.add(name, per_minute(cpu), "h/min");
     }
     for kind in Kind::ALL {
         let share = ratio(steps.of(*kind) * 100, steps.all());
-        let name = format!("steps: {}", kind.name());
-        rows.push(Row::new(CASE, &name, share, "%"));
+        outcome.add(&format!("steps: {}", kind.name()), share, "%");
     }
-    rows.extend(usage(CASE, &used));
+    outcome.add_usage(&used);
     outcome
 }
 
 /// What one step of one node costs, on one thread.
 #[must_use]
 pub fn step_cost(count: usize) -> Outcome {
-    const CASE: &str = "one step of a node";
-    let mut outcome = Outcome::default();
-    let (mut total, mut steps) = (Duration::ZERO, 0);
-    for plan in chaos_plans(count) {
-        let (report, took) = des::time(&plan);
-        total += took;
-        steps += report.totals.events;
-        outcome.add_violations(&[report]);
-    }
-    let cost = seconds(total) * 1e9 / ratio(steps.max(1), 1) - clock_cost_ns();
-    let row = Row::new(CASE, "mean", cost.max(0.0), "ns");
-    outcome.rows.push(row.with_goal(Goal::AtMost(1_400.0)));
+    let (reports, times): (Vec<_>, Vec<_>) = chaos_plans(count).iter().map(des::time).unzip();
+    let total: Duration = times.iter().sum();
+    let steps: u64 = reports.iter().map(|report| report.totals.events).sum();
+    let cost = total.as_secs_f64() * 1e9 / ratio(steps.max(1), 1) - clock_cost_ns();
+    let mut outcome = Outcome::new("one step of a node", &reports);
+    outcome.add_with_goal("mean", cost.max(0.0), "ns", Goal::AtMost(1_400.0));
     outcome
 }
 
@@ -188,33 +201,18 @@ fn large(case: &'static str, mut plan: Plan, seconds_max: f64) -> Outcome {
     let meter = Meter::start();
     let report = des::run(&plan, Options::default());
     let used = meter.stop();
-    let mut outcome = Outcome::default();
-    outcome.add_violations(&[report]);
-    let wall = Row::new(case, "wall time", seconds(used.wall), "s");
-    outcome.rows.push(wall.with_goal(Goal::AtMost(seconds_max)));
-    outcome.rows.extend(usage(case, &used));
+    let mut outcome = Outcome::new(case, &[report]);
+    let wall = used.wall.as_secs_f64();
+    outcome.add_with_goal("wall time", wall, "s", Goal::AtMost(seconds_max));
+    outcome.add_usage(&used);
     outcome
-}
-
-fn usage(case: &'static str, used: &Usage) -> Vec<Row> {
-    let cpu = used
-        .cpu
-        .map(|cpu| Row::new(case, "processor time", seconds(cpu), "s"));
-    let peak = used
-        .peak_bytes
-        .map(|peak| Row::new(case, "peak memory", ratio(peak, 1 << 20), "MiB"));
-    cpu.into_iter().chain(peak).collect()
 }
 
 /// The overhead that reading the clock adds to a timed step.
 fn clock_cost_ns() -> f64 {
     const SAMPLES: u32 = 100_000;
     let total: Duration = (0..SAMPLES).map(|_| Instant::now().elapsed()).sum();
-    seconds(total) * 1e9 / f64::from(SAMPLES)
-}
-
-fn seconds(span: Duration) -> f64 {
-    span.as_secs_f64()
+    total.as_secs_f64() * 1e9 / f64::from(SAMPLES)
 }
 
 /// Divides as floats. The precision lost on large numbers does not matter for display.

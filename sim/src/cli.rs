@@ -3,7 +3,7 @@
 
 mod bench;
 mod debugging;
-mod recordings;
+mod replay;
 mod run;
 mod soak;
 mod view;
@@ -47,7 +47,7 @@ enum CliCommand {
     /// Find a small plan that fails the same checker or expectation as this one.
     Shrink(debugging::Shrink),
     /// Replay a plan file, or recordings of real nodes: print the events, or step through them.
-    Replay(debugging::Replay),
+    Replay(replay::Args),
     /// Find the first event in which two runs differ.
     Diff(debugging::Diff),
     /// Show the recorded events that led to a fact about a node.
@@ -144,10 +144,7 @@ fn summary(plan: &Plan, report: &Report) -> String {
         totals.leaders,
         totals.longest_gap_ns / 1_000_000,
     );
-    if plan
-        .heal
-        .is_some_and(|heal| heal.ns() <= totals.simulated_ns)
-    {
+    if plan.heal.is_some_and(|it| it.ns() <= totals.simulated_ns) {
         text.push_str(&format!(
             "\nafter the heal: first write {}, every node serves {}, member lists agree {}",
             millis(totals.progress_after_ns),
@@ -157,13 +154,13 @@ fn summary(plan: &Plan, report: &Report) -> String {
     }
     for result in &report.expectations {
         let met = if result.met { "met" } else { "UNMET" };
-        text.push_str(&format!("\n{met} {result}"));
+        text += &format!("\n{met} {result}");
     }
     for warning in &report.warnings {
-        text.push_str(&format!("\nwarning: {warning}"));
+        text += &format!("\nwarning: {warning}");
     }
     match &report.violation {
-        Some(violation) => text.push_str(&format!("\nVIOLATION {violation}")),
+        Some(violation) => text += &format!("\nVIOLATION {violation}"),
         None => text.push_str("\nno property violated"),
     }
     let (trace, fingerprint) = (&report.trace, &report.fingerprint);
@@ -180,10 +177,6 @@ fn check_mutant(name: Option<&str>) -> Result<(), String> {
         [] => format!("mutant `{name}` needs a build with `--features mutants`"),
         names => format!("no mutant `{name}`; there are {}", names.join(", ")),
     })
-}
-
-fn cores() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 /// Prints a line to stdout. Ignores errors such as a closed pipe.

@@ -63,14 +63,11 @@ pub fn search(
     time_limit: Duration,
 ) -> MutantResult {
     let config = SoakConfig {
-        start: 0,
-        seeds: None,
         time_limit: Some(time_limit),
-        threads,
-        focus: None,
+        jobs: threads,
         mutant: Some(mutant.to_string()),
-        attack: None,
-        failures_max: 1,
+        failures: 1,
+        ..SoakConfig::default()
     };
     let summary = soak::soak(&config, |_| {});
     let caught = summary.failures.into_iter().next();

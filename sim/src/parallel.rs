@@ -2,6 +2,11 @@
 
 use std::sync::Mutex;
 
+/// The number of threads that this machine runs at once.
+pub(crate) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// Runs the jobs on this many threads, the calling one included, and passes each result to
 /// `on_result`. No further job starts once `on_result` returns false.
 ///

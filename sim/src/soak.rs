@@ -3,34 +3,56 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
 
 use crate::engine::des::{self, Options};
 use crate::marks::Marks;
-use crate::parallel::in_parallel;
+use crate::parallel::{cores, in_parallel};
 use crate::plan::Plan;
 use crate::report::Report;
+use crate::simulation::attacks;
 use crate::swarm::{self, Area};
 
-/// Which seeds to run, and how.
-#[derive(Clone, Debug)]
+/// Which seeds to run, and how. The comments of the fields are the help of `sim soak`.
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct SoakConfig {
-    /// The first seed.
-    pub start: u64,
-    /// The number of seeds; `None` means no limit.
+    /// How many; 1000 without this and `--minutes`.
+    #[arg(long)]
     pub seeds: Option<u64>,
-    /// Begins no new seed after this much wall-clock time.
+    /// Begin no seed after this many minutes.
+    #[arg(id = "minutes", long = "minutes", value_name = "MINUTES")]
+    #[arg(value_parser = clap::value_parser!(u64).map(|it| Duration::from_secs(it * 60)))]
     pub time_limit: Option<Duration>,
-    /// The number of worker threads.
-    pub threads: usize,
-    /// The area that the plans focus on, if any.
+    /// The first.
+    #[arg(long, default_value_t = 0)]
+    pub start: u64,
+    /// Threads; all cores without it.
+    #[arg(short = 'j', long, default_value_t = cores(), hide_default_value = true)]
+    pub jobs: usize,
+    /// Draw faults, clusters and clients that trouble this area most.
+    #[arg(long, value_enum)]
     pub focus: Option<Area>,
-    /// The mutant to activate.
+    /// Enable this mutant in every node.
+    #[arg(long)]
     pub mutant: Option<String>,
-    /// The only attack that hostile peers try.
+    /// Hostile peers try nothing but this.
+    #[arg(long, value_parser = PossibleValuesParser::new(attacks()))]
     pub attack: Option<String>,
-    /// Stop after this many violations; 0 counts as 1.
-    pub failures_max: usize,
+    /// Stop after this many violations.
+    #[arg(long, default_value_t = 10)]
+    pub failures: usize,
+}
+
+/// The number of seeds if there is no limit on their number or on the time.
+const DEFAULT_SEEDS: u64 = 1_000;
+
+impl SoakConfig {
+    /// The number of seeds, unless only the time ends the soak.
+    pub(crate) fn seeds_max(&self) -> Option<u64> {
+        let default = self.time_limit.is_none().then_some(DEFAULT_SEEDS);
+        self.seeds.or(default)
+    }
 }
 
 /// The combined results of a soak.
@@ -81,11 +103,8 @@ impl SoakSummary {
     /// One line a seed: two runs of the same seeds must not differ in it, in any process or build.
     #[must_use]
     pub fn hashes(&self) -> String {
-        let lines = self
-            .traces
-            .iter()
-            .map(|(seed, trace)| format!("{seed} {trace}\n"));
-        lines.collect()
+        let line = |(seed, trace)| format!("{seed} {trace}\n");
+        self.traces.iter().map(line).collect()
     }
 
     fn add(&mut self, plan: Plan, report: Report) {
@@ -113,7 +132,7 @@ impl SoakSummary {
 pub fn soak(config: &SoakConfig, mut progress: impl FnMut(&SoakSummary) + Send) -> SoakSummary {
     let begun = Instant::now();
     let is_in_time = || config.time_limit.is_none_or(|it| begun.elapsed() < it);
-    let numbers = (0..config.seeds.unwrap_or(u64::MAX)).take_while(|_| is_in_time());
+    let numbers = (0..config.seeds_max().unwrap_or(u64::MAX)).take_while(|_| is_in_time());
     let run = |number| {
         let mut plan = swarm::expand_for(config.start.wrapping_add(number), config.focus);
         plan.mutant.clone_from(&config.mutant);
@@ -122,11 +141,11 @@ pub fn soak(config: &SoakConfig, mut progress: impl FnMut(&SoakSummary) + Send) 
         (plan, report)
     };
     let mut summary = SoakSummary::default();
-    in_parallel(config.threads, numbers, run, |(plan, report)| {
+    in_parallel(config.jobs, numbers, run, |(plan, report)| {
         summary.add(plan, report);
         summary.wall_ns = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
         progress(&summary);
-        summary.failures.len() < config.failures_max.max(1)
+        summary.failures.len() < config.failures.max(1)
     });
     summary.failures.sort_by_key(|(plan, _)| plan.seed);
     summary

@@ -4,13 +4,12 @@
 //! Memory is counted as the bytes of the state they hold, not of their allocations. So the count is
 //! the same on every machine, and excludes the allocator and the checkers.
 
-use super::{Goal, Outcome, Row, ratio, usage};
+use super::{Goal, Outcome, ratio};
 use crate::engine::des;
 use crate::meter::Meter;
 use crate::plan::Plan;
 use crate::span::Span;
 
-const CASE: &str = "a day of five nodes";
 const HOURS: usize = 24;
 /// The interval between two memory measurements.
 const CHECK_INTERVAL: Span = Span::from_ms(60_000);
@@ -25,14 +24,7 @@ const GROWTH_MAX: f64 = 105.0;
 /// memory would raise that minimum.
 #[must_use]
 pub fn day() -> Outcome {
-    let mut outcome = Outcome::default();
-    let plan = match Plan::from_text("a day", &text()) {
-        Ok(plan) => plan,
-        Err(problems) => {
-            outcome.problems.push(problems.to_string());
-            return outcome;
-        }
-    };
+    let plan = Plan::from_text("a day", &text()).expect("a test parses this text");
     let (mut hours, mut most) = ([u64::MAX; HOURS], 0);
     let meter = Meter::start();
     let report = des::sample_memory(&plan, CHECK_INTERVAL, |at, bytes| {
@@ -42,22 +34,20 @@ pub fn day() -> Outcome {
     });
     let used = meter.stop();
     let totals = report.totals.clone();
-    outcome.add_violations(&[report]);
+    let mut outcome = Outcome::new("a day of five nodes", &[report]);
     let kib = |bytes| ratio(bytes, 1 << 10);
     let highest = |hours: &[u64]| hours.iter().copied().max().unwrap_or(0);
     let (early, late) = hours.split_at(HOURS / 2);
     let growth = ratio(highest(late) * 100, highest(early));
     let simulated = ratio(totals.simulated_ns, 3_600_000_000_000);
-    let row = |figure, value, unit| Row::new(CASE, figure, value, unit);
-    outcome.rows.extend([
-        row("held in the first hour", kib(hours[0]), "KiB"),
-        row("held in the last hour", kib(hours[HOURS - 1]), "KiB"),
-        row("the second half against the first", growth, "%").with_goal(Goal::AtMost(GROWTH_MAX)),
-        row("held at most", kib(most), "KiB"),
-        row("simulated time", simulated, "h").with_goal(Goal::AtLeast(24.0)),
-        row("steps", ratio(totals.events, 1_000_000), "million"),
-    ]);
-    outcome.rows.extend(usage(CASE, &used));
+    outcome.add("held in the first hour", kib(hours[0]), "KiB");
+    outcome.add("held in the last hour", kib(hours[HOURS - 1]), "KiB");
+    let name = "the second half against the first";
+    outcome.add_with_goal(name, growth, "%", Goal::AtMost(GROWTH_MAX));
+    outcome.add("held at most", kib(most), "KiB");
+    outcome.add_with_goal("simulated time", simulated, "h", Goal::AtLeast(24.0));
+    outcome.add("steps", ratio(totals.events, 1_000_000), "million");
+    outcome.add_usage(&used);
     outcome
 }
 
@@ -80,14 +70,11 @@ fn text() -> String {
         "network all loss 5% for 30s",
         "crash n5 silently, restart after 40s",
     ];
-    for (count, at) in (FAULT_EVERY_S / 2..HOURS * 3_600 - FAULT_EVERY_S)
-        .step_by(FAULT_EVERY_S)
-        .enumerate()
-    {
-        let fault = faults[count % faults.len()];
+    let (heal, end) = (HOURS * 3_600 - FAULT_EVERY_S, HOURS * 3_600);
+    let moments = (FAULT_EVERY_S / 2..heal).step_by(FAULT_EVERY_S);
+    for (at, fault) in moments.zip(faults.iter().cycle()) {
         text.push_str(&format!("at {at}s {fault}\n"));
     }
-    let (heal, end) = (HOURS * 3_600 - FAULT_EVERY_S, HOURS * 3_600);
     text.push_str(&format!("heal at {heal}s\nend at {end}s\n"));
     text
 }

@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Goal, Outcome, Row, ratio, seconds};
+use super::{Goal, Outcome, ratio};
 use crate::mutants;
 use crate::shrink::{self, ShrinkConfig};
 use crate::swarm;
 
-const CASE: &str = "failing plans of mutants";
 /// The goal for the number of faults in a shrunk plan.
 const FAULTS_MAX: usize = 3;
 /// The goal for the time that shrinking takes.
@@ -18,7 +17,7 @@ const SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
 /// Shrinks the first plan that catches each mutant; shrinks nothing in a build without mutants.
 #[must_use]
 pub fn shrinking(threads: usize, progress: impl Fn(&str)) -> Outcome {
-    let mut outcome = Outcome::default();
+    let mut outcome = Outcome::new("failing plans of mutants", &[]);
     let (mut plans, mut small, mut longest) = (0, 0, Duration::ZERO);
     for (name, about) in mutants::all() {
         let result = mutants::search((name, about), threads, SEARCH_TIME_MAX);
@@ -34,9 +33,8 @@ pub fn shrinking(threads: usize, progress: impl Fn(&str)) -> Outcome {
         };
         let begun = Instant::now();
         let Some(shrunk) = shrink::shrink(&plan, config) else {
-            outcome
-                .problems
-                .push(format!("{name}: seed {seed} fails no more"));
+            let problem = format!("{name}: seed {seed} fails no more");
+            outcome.problems.push(problem);
             continue;
         };
         let took = begun.elapsed();
@@ -48,21 +46,12 @@ pub fn shrinking(threads: usize, progress: impl Fn(&str)) -> Outcome {
             shrunk.faults_before,
             shrunk.faults_after,
             shrunk.runs,
-            seconds(took),
+            took.as_secs_f64(),
         ));
     }
-    let share = Row::new(
-        CASE,
-        "3 faults or fewer within 10 s",
-        ratio(small * 100, plans),
-        "%",
-    );
-    outcome.rows.push(share.with_goal(Goal::AtLeast(90.0)));
-    outcome
-        .rows
-        .push(Row::new(CASE, "plans", ratio(plans, 1), ""));
-    outcome
-        .rows
-        .push(Row::new(CASE, "longest", seconds(longest), "s"));
+    let (name, share) = ("3 faults or fewer within 10 s", ratio(small * 100, plans));
+    outcome.add_with_goal(name, share, "%", Goal::AtLeast(90.0));
+    outcome.add("plans", ratio(plans, 1), "");
+    outcome.add("longest", longest.as_secs_f64(), "s");
     outcome
 }

@@ -3,8 +3,9 @@
 use clap::{Args as Arguments, ValueEnum};
 use serde_json::json;
 
-use super::{VerbResult, complain, cores, exit_code, say};
+use super::{VerbResult, complain, exit_code, say};
 use crate::bench::{self, Goal, Outcome, Row};
+use crate::parallel::cores;
 use crate::{meter, mutants};
 
 #[derive(Arguments, Debug)]

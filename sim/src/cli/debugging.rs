@@ -1,4 +1,4 @@
-//! The subcommands for debugging a failing plan: `shrink`, `replay`, `diff` and `why`.
+//! The subcommands for debugging a failing plan: `shrink`, `diff` and `why`.
 
 use std::path::{Path, PathBuf};
 
@@ -6,17 +6,15 @@ use clap::Args;
 use quorate_core::id::NodeId;
 use serde_json::json;
 
-use super::{
-    Failure, OK, VerbResult, as_json, check_mutant, complain, cores, exit_code, recordings, say,
-    summary,
-};
+use super::replay::read_recordings;
+use super::{Failure, OK, VerbResult, check_mutant, complain, exit_code, say};
 use crate::diff::{self, Row};
-use crate::engine::des::{self, Options};
+use crate::engine::des;
 use crate::input_resolution::{ResolvedInput, SWARM};
+use crate::parallel::cores;
 use crate::plan::Plan;
-use crate::record::Record;
 use crate::recording_import::is_recording_path;
-use crate::replay::{self, Window};
+use crate::replay;
 use crate::scenario::Seeds;
 use crate::scenarios;
 use crate::shrink;
@@ -42,35 +40,6 @@ pub(super) struct Shrink {
     /// Where the small plan goes; beside the plan, as `.min.plan`, without it.
     #[arg(short, long)]
     output: Option<PathBuf>,
-}
-
-#[derive(Args, Debug)]
-pub(super) struct Replay {
-    /// A scenario's name, a scenario or plan file, or `swarm`; or recordings, and directories of
-    /// them.
-    #[arg(required = true, value_name = "PLAN|RECORDING")]
-    what: Vec<PathBuf>,
-    /// The seed; without it the one that the file names, or 1.
-    #[arg(long)]
-    seed: Option<u64>,
-    /// No events, only how it ended.
-    #[arg(long)]
-    quiet: bool,
-    /// Tell only what happened from this moment on, such as 12.4s.
-    #[arg(long, value_parser = replay::span)]
-    from: Option<u64>,
-    /// Tell only so much of it, such as 2s.
-    #[arg(long = "for", value_parser = replay::span)]
-    length: Option<u64>,
-    /// Tell only what happened to this node, beside the faults.
-    #[arg(long, value_parser = replay::node)]
-    pub(super) node: Option<NodeId>,
-    /// Step through the events: n or enter next, b back, s [node] state, q quit.
-    #[arg(long, conflicts_with = "quiet")]
-    step: bool,
-    /// The fingerprint that the run must have.
-    #[arg(long)]
-    pub(super) expect: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -134,7 +103,7 @@ pub(super) fn find(what: &str, seed: Option<u64>) -> Result<Plan, Failure> {
 }
 
 /// Like [`find`], but a file wins over a built-in scenario of the same name.
-fn find_file_first(path: &Path, seed: Option<u64>) -> Result<Plan, Failure> {
+pub(super) fn find_file_first(path: &Path, seed: Option<u64>) -> Result<Plan, Failure> {
     let what = path.to_string_lossy();
     match (what == SWARM || scenarios::find(&what).is_some()) && path.is_file() {
         true => find(&format!("./{what}"), seed),
@@ -142,12 +111,12 @@ fn find_file_first(path: &Path, seed: Option<u64>) -> Result<Plan, Failure> {
     }
 }
 
-fn check_node(plan: &Plan, node: NodeId) -> Result<(), String> {
-    match (1..=plan.nodes).contains(&node.0) {
+pub(super) fn check_node(plan: &Plan, node: NodeId) -> Result<(), String> {
+    let last = plan.nodes;
+    match (1..=last).contains(&node.0) {
         true => Ok(()),
         false => Err(format!(
-            "{node} is not in the cluster, whose last node is n{}",
-            plan.nodes
+            "{node} is not in the cluster, whose last node is n{last}"
         )),
     }
 }
@@ -166,11 +135,8 @@ pub(super) fn shrink(args: &Shrink, json: bool) -> VerbResult {
         runs_max: args.runs,
     };
     if !json {
-        let faults = plan.faults.len();
-        complain(format!(
-            "shrinking {}: {faults} faults, {} nodes",
-            plan.name, plan.nodes
-        ));
+        let (name, faults, nodes) = (&plan.name, plan.faults.len(), plan.nodes);
+        complain(format!("shrinking {name}: {faults} faults, {nodes} nodes"));
     }
     let Some(shrunk) = shrink::shrink(&plan, config) else {
         return Err(Failure::from(format!(
@@ -210,69 +176,6 @@ pub(super) fn shrink(args: &Shrink, json: bool) -> VerbResult {
     Ok(OK)
 }
 
-impl Replay {
-    pub(super) fn run(&self, json: bool) -> VerbResult {
-        match self.what.as_slice() {
-            [plan] if !is_recording_path(plan) => {
-                self.run_plan(&find_file_first(plan, self.seed)?, json)
-            }
-            paths => recordings::replay(paths, self, json),
-        }
-    }
-
-    /// Returns the lines of the selected events. With `--step`, runs the stepper instead.
-    pub(super) fn lines(&self, record: &Record, json: bool) -> Result<Vec<String>, Failure> {
-        if self.step && json {
-            return Err("--step talks in lines; it cannot answer with one JSON object".into());
-        }
-        let from_ns = self.from.unwrap_or(0);
-        let until = |length| from_ns.saturating_add(length);
-        let window = Window {
-            from_ns,
-            until_ns: self.length.map_or(u64::MAX, until),
-            node: self.node,
-        };
-        if self.step {
-            let stdin = std::io::stdin().lock();
-            replay::step(record, window, stdin, std::io::stdout())?;
-        }
-        let prints_events = !self.step && !self.quiet;
-        Ok(match prints_events {
-            true => replay::lines(record, window),
-            false => Vec::new(),
-        })
-    }
-
-    fn run_plan(&self, plan: &Plan, json: bool) -> VerbResult {
-        self.node.map_or(Ok(()), |node| check_node(plan, node))?;
-        let (report, record) = des::record(plan);
-        let second = des::run(plan, Options::default()).fingerprint;
-        let events = self.lines(&record, json)?;
-        let expected = [
-            ("a second run", Some(&second)),
-            ("the plan file", plan.fingerprint.as_ref()),
-            ("--expect", self.expect.as_ref()),
-        ];
-        let differs = |it: &String| *it != report.fingerprint;
-        let differing = expected.into_iter().find(|it| it.1.is_some_and(differs));
-        if json {
-            let mut object = as_json(&report);
-            object["ok"] = (report.is_ok() && differing.is_none()).into();
-            object["second_fingerprint"] = second.as_str().into();
-            object["events"] = events.into();
-            say(object);
-        } else {
-            events.iter().for_each(say);
-            say(summary(plan, &report));
-        }
-        if let Some((name, Some(expected))) = differing {
-            let what = format!("nondeterminism, or other code: {name} has {expected}");
-            return Err(Failure::nondeterminism(what));
-        }
-        Ok(exit_code(report.is_ok()))
-    }
-}
-
 pub(super) fn diff(args: &Diff, json: bool) -> VerbResult {
     let mut inputs = args.b.iter().chain([&args.a]);
     if inputs
@@ -300,8 +203,9 @@ pub(super) fn diff(args: &Diff, json: bool) -> VerbResult {
 
 pub(super) fn why(args: &Why, json: bool) -> VerbResult {
     let Why { node, fact, at, .. } = *args;
-    let record = if is_recording_path(&args.what) {
-        recordings::read(std::slice::from_ref(&args.what))?.record
+    let is_recording = is_recording_path(&args.what);
+    let record = if is_recording {
+        read_recordings(std::slice::from_ref(&args.what))?.record
     } else {
         let plan = find_file_first(&args.what, args.seed)?;
         check_node(&plan, node)?;
@@ -313,7 +217,7 @@ pub(super) fn why(args: &Why, json: bool) -> VerbResult {
     let down = moment.and_then(|at| why::down_since(&record, node, at));
     if let Some(since) = down.filter(|_| !json) {
         let since = Span::from_ms(since / 1_000_000);
-        say(match is_recording_path(&args.what) {
+        say(match is_recording {
             true => format!("{node} is down or unrecorded then: its recording ends at {since}"),
             false => format!("{node} is down at that moment: its process ended at {since}"),
         });
@@ -323,7 +227,7 @@ pub(super) fn why(args: &Why, json: bool) -> VerbResult {
         say(json!({ "ok": ok, "evidence": evidence, "down_since_ns": down }));
     } else if evidence.is_empty() && down.is_none() {
         let when = if at.is_some() { " from then on" } else { "" };
-        say(match is_recording_path(&args.what) {
+        say(match is_recording {
             true => format!(
                 "these recordings do not show that for {node}{when}; `replay` lists what they cover"
             ),

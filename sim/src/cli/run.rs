@@ -58,10 +58,8 @@ pub(super) fn list(json: bool) -> VerbResult {
 impl Args {
     pub(super) fn run(&self, json: bool) -> VerbResult {
         if self.engine == Engine::Madsim {
-            let seed = self
-                .seed
-                .map_or(String::new(), |seed| format!(" --seed {seed}"));
-            let what = &self.what;
+            let seed = self.seed.map(|seed| format!(" --seed {seed}"));
+            let (what, seed) = (&self.what, seed.unwrap_or_default());
             return Err(Failure::from(format!(
                 "this program carries plans out by itself; for the engine madsim run \
                  `cargo madsim run {what}{seed}`"
@@ -124,10 +122,9 @@ impl Args {
                     "warning: {first} ({count} of the seeds drew again)"
                 ));
             }
-            let verdict = if code == OK {
-                "all passed"
-            } else {
-                "some failed"
+            let verdict = match code {
+                OK => "all passed",
+                _ => "some failed",
             };
             say(format!("seeds {}..{}: {verdict}", seeds.first, seeds.last));
         }

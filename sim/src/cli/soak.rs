@@ -6,23 +6,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use clap::builder::PossibleValuesParser;
 use clap::{Args as Arguments, ValueEnum};
 use serde_json::json;
 
-use super::{
-    NONDETERMINISTIC, OK, VIOLATED, VerbResult, check_mutant, complain, cores, exit_code, say,
-};
+use super::{NONDETERMINISTIC, OK, VIOLATED, VerbResult, check_mutant, complain, exit_code, say};
 use crate::marks::Mark;
 use crate::mutants;
+use crate::parallel::cores;
 use crate::plan::Plan;
 use crate::report::Report;
-use crate::simulation::attacks;
 use crate::soak::{self, SoakConfig, SoakSummary};
 use crate::swarm::Area;
 
-/// The number of seeds if neither `--seeds` nor `--minutes` is given.
-const DEFAULT_SEEDS: u64 = 1_000;
 /// How long the search for one mutant may take.
 const MUTANT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest interval between two redraws of the progress bar.
@@ -30,30 +25,8 @@ const REDRAW: Duration = Duration::from_millis(100);
 
 #[derive(Arguments, Debug)]
 pub(super) struct Args {
-    /// How many; 1000 without this and `--minutes`.
-    #[arg(long)]
-    seeds: Option<u64>,
-    /// Begin no seed after this many minutes.
-    #[arg(long)]
-    minutes: Option<u64>,
-    /// The first.
-    #[arg(long, default_value_t = 0)]
-    start: u64,
-    /// Threads; all cores without it.
-    #[arg(short = 'j', long)]
-    jobs: Option<usize>,
-    /// Draw faults, clusters and clients that trouble this area most.
-    #[arg(long, value_enum)]
-    focus: Option<Area>,
-    /// Enable this mutant in every node.
-    #[arg(long)]
-    mutant: Option<String>,
-    /// Hostile peers try nothing but this.
-    #[arg(long, value_parser = PossibleValuesParser::new(attacks()))]
-    attack: Option<String>,
-    /// Stop after this many violations.
-    #[arg(long, default_value_t = 10)]
-    failures: usize,
+    #[command(flatten)]
+    config: SoakConfig,
     /// Run each mutant in turn until it is caught.
     #[arg(long, conflicts_with_all = ["mutant", "seeds", "minutes", "start", "focus"])]
     mutants: bool,
@@ -91,30 +64,17 @@ enum Marks {
 }
 
 pub(super) fn run(args: &Args, json: bool) -> VerbResult {
-    let threads = args.jobs.unwrap_or_else(cores);
+    let config = &args.config;
     if args.mutants {
-        return hunt_mutants(threads, json);
+        return hunt_mutants(config.jobs, json);
     }
-    check_mutant(args.mutant.as_deref())?;
-    let minutes = args
-        .minutes
-        .map(|minutes| Duration::from_secs(minutes * 60));
-    let config = SoakConfig {
-        start: args.start,
-        seeds: args.seeds.or(minutes.is_none().then_some(DEFAULT_SEEDS)),
-        time_limit: minutes,
-        threads,
-        focus: args.focus,
-        mutant: args.mutant.clone(),
-        attack: args.attack.clone(),
-        failures_max: args.failures,
-    };
-    let (mut progress, mut files) = (Progress::new(&config, json), Vec::new());
-    let summary = soak::soak(&config, |summary| {
+    check_mutant(config.mutant.as_deref())?;
+    let (mut progress, mut files) = (Progress::new(config, json), Vec::new());
+    let summary = soak::soak(config, |summary| {
         // At once: a long soak may be interrupted.
         if let Some((plan, report)) = summary.failures.get(files.len()) {
             progress.clear();
-            files.push((plan.seed, save_failure(plan, report, args.focus, json)));
+            files.push((plan.seed, save_failure(plan, report, config.focus, json)));
         }
         progress.show(summary);
     });
@@ -182,7 +142,7 @@ struct Progress {
 impl Progress {
     fn new(config: &SoakConfig, json: bool) -> Progress {
         Progress {
-            seeds: config.seeds,
+            seeds: config.seeds_max(),
             is_silent: json,
             is_terminal: stderr().is_terminal(),
             drawn: Instant::now(),
@@ -193,23 +153,13 @@ impl Progress {
         if self.is_silent {
             return;
         }
-        if self.is_terminal {
-            if self.drawn.elapsed() >= REDRAW {
-                self.drawn = Instant::now();
-                let _ = write!(
-                    stderr(),
-                    "\r\x1b[2K{}{}",
-                    self.bar(summary),
-                    status(summary)
-                );
-            }
-            return;
-        }
         let every = self.seeds.map_or(1_000, |seeds| (seeds / 10).max(1));
-        if summary.runs.is_multiple_of(every) {
-            let of = self
-                .seeds
-                .map_or_else(String::new, |seeds| format!(" of {seeds}"));
+        if self.is_terminal && self.drawn.elapsed() >= REDRAW {
+            self.drawn = Instant::now();
+            let (bar, status) = (self.bar(summary), status(summary));
+            let _ = write!(stderr(), "\r\x1b[2K{bar}{status}");
+        } else if !self.is_terminal && summary.runs.is_multiple_of(every) {
+            let of = self.seeds.map_or(String::new(), |all| format!(" of {all}"));
             complain(format!("{}{of} seeds{}", summary.runs, status(summary)));
         }
     }
@@ -242,12 +192,13 @@ fn status(summary: &SoakSummary) -> String {
 
 fn throughput(summary: &SoakSummary) -> String {
     let milli = summary.seeds_per_second_milli();
-    format!(
-        "{}.{} seeds/s, {} simulated hours per minute",
-        milli / 1_000,
-        milli % 1_000 / 100,
-        summary.hours_per_minute(),
-    )
+    let (seeds, hours) = (one_decimal(milli), summary.hours_per_minute());
+    format!("{seeds} seeds/s, {hours} simulated hours per minute")
+}
+
+/// Formats a number of thousandths, rounded down.
+fn one_decimal(milli: u64) -> String {
+    format!("{}.{}", milli / 1_000, milli % 1_000 / 100)
 }
 
 fn print_results(summary: &SoakSummary, plans: Vec<String>, marks: Option<Marks>, json: bool) {
@@ -274,11 +225,8 @@ fn print_results(summary: &SoakSummary, plans: Vec<String>, marks: Option<Marks>
         summary.progress_after_ns_max / 1_000_000,
         summary.converged_after_ns_max / 1_000_000,
     ));
-    say(format!(
-        "marks hit {}/{}",
-        summary.marks.count(),
-        Mark::ALL.len()
-    ));
+    let (hit, all) = (summary.marks.count(), Mark::ALL.len());
+    say(format!("marks hit {hit}/{all}"));
     for mark in summary.marks.missing().filter(|_| marks.is_some()) {
         say(format!("  never {}: {}", mark.name(), mark.about().trim()));
     }
@@ -299,12 +247,11 @@ fn hunt_mutants(threads: usize, json: bool) -> VerbResult {
         let hunt = mutants::search(mutant, threads, MUTANT_TIMEOUT);
         if !json {
             say(format!(
-                "{:<30} {:<28} {:>6} seeds {:>4}.{} s",
+                "{:<30} {:<28} {:>6} seeds {:>6} s",
                 hunt.mutant,
                 hunt.checker.unwrap_or("SURVIVED"),
                 hunt.runs,
-                hunt.wall_ms / 1_000,
-                hunt.wall_ms % 1_000 / 100,
+                one_decimal(hunt.wall_ms),
             ));
         }
         hunts.push(hunt);
@@ -320,12 +267,13 @@ fn hunt_mutants(threads: usize, json: bool) -> VerbResult {
 
 /// Runs the seeds in two processes and compares their trace hashes.
 pub(super) fn check(check: &Check, json: bool) -> VerbResult {
+    let seeds = check.seeds;
     let hashes = |program: &Path, name: &str| {
         let file = std::env::temp_dir().join(format!("sim-{}-{name}.hashes", std::process::id()));
         let mut command = Command::new(program);
         command.args(["soak", "--json", "--hashes"]).arg(&file);
-        command.args(["--seeds", &check.seeds.to_string()]);
-        command.args(["--failures", &check.seeds.to_string()]);
+        command.args(["--seeds", &seeds.to_string()]);
+        command.args(["--failures", &seeds.to_string()]);
         command.args(["--start", &check.start.to_string()]);
         command.args(["-j", &check.jobs.unwrap_or_else(cores).to_string()]);
         let text = command.output().and_then(|ended| {
@@ -348,19 +296,15 @@ pub(super) fn check(check: &Check, json: bool) -> VerbResult {
     let differing = one.lines().zip(two.lines()).filter(|(a, b)| a != b).count();
     let differing = differing + one.lines().count().abs_diff(two.lines().count());
     if json {
-        say(json!({ "ok": differing == 0, "seeds": check.seeds, "differing": differing }));
+        say(json!({ "ok": differing == 0, "seeds": seeds, "differing": differing }));
     } else {
         let first = one.lines().zip(two.lines()).find(|(a, b)| a != b);
         if let Some((a, b)) = first {
             say(format!("first difference: {a}, in the other process {b}"));
         }
         say(format!(
-            "{} seeds in two processes, {differing} differ",
-            check.seeds
+            "{seeds} seeds in two processes, {differing} differ"
         ));
     }
-    Ok(match differing {
-        0 => OK,
-        _ => NONDETERMINISTIC,
-    })
+    Ok(if differing == 0 { OK } else { NONDETERMINISTIC })
 }

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::{OK, VerbResult, complain, debugging, recordings, say};
+use super::replay::read_recordings;
+use super::{OK, VerbResult, complain, debugging, say};
 use crate::engine::des;
 use crate::formatting::joined;
 use crate::recording_import::is_recording_path;
@@ -38,7 +39,7 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
         for_us: args.length.map(|nanos| nanos / 1_000),
     };
     let (caption, record) = if is_recording_path(Path::new(&args.what)) {
-        let imported = recordings::read(&[PathBuf::from(&args.what)])?;
+        let imported = read_recordings(&[PathBuf::from(&args.what)])?;
         let caption = Caption {
             name: format!("recording of {}", joined(imported.record.nodes(), " ")),
             detail: args.what.clone(),
@@ -87,10 +88,9 @@ fn print_summary(file: &str, caption: &Caption, page: &Page, json: bool) {
     if let Some(violation) = violation {
         say(format!("VIOLATION {violation}"));
     }
-    caption
-        .unmet
-        .iter()
-        .for_each(|unmet| say(format!("UNMET {unmet}")));
+    for unmet in &caption.unmet {
+        say(format!("UNMET {unmet}"));
+    }
     let kib = page.html.len() / 1024;
     say(format!("{file}: {kib} KiB, {} messages", page.messages));
     let (messages, events) = (page.messages_left_out, page.events_left_out);
