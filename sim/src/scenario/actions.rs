@@ -46,6 +46,7 @@ impl Draft {
     fn faults(&mut self, verb: &'static str, clause: &mut Clause<'_>) -> Parsed<Faults> {
         let cut = |from, to| Fault::Cut(NetworkLinks::one_way(from, to));
         let isolate = |who| Fault::Cut(NetworkLinks::between(vec![who], vec![]));
+        let ask = |command: NodeCommand| move |who| Fault::Ask(who, command.clone());
         Ok(match verb {
             "crash" => self.crash(DiskOutcome::Lost, clause)?,
             "kill" => self.crash(DiskOutcome::Kept, clause)?,
@@ -80,18 +81,17 @@ impl Draft {
             }
             "hostile" => self.hostile(clause)?,
             "join" => each(self.node_list(clause)?, Fault::Join),
-            "leave" => each(self.node_list(clause)?, |who| {
-                Fault::Ask(who, NodeCommand::Leave)
-            }),
+            "leave" => each(self.node_list(clause)?, ask(NodeCommand::Leave)),
+            "drain" => each(self.node_list(clause)?, ask(NodeCommand::Drain)),
+            "undrain" => each(self.node_list(clause)?, ask(NodeCommand::EndDrain)),
+            "rolling" => {
+                clause.require("restart")?;
+                vec![Fault::Ask(Who::LEADER, NodeCommand::RollingRestart)]
+            }
             "ask" => vec![Fault::Ask(self.one_node(clause)?, self.command(clause)?)],
             "add" | "promote" => self.change_voters(clause, NodeCommand::AddVoter)?,
             "remove" | "demote" => self.change_voters(clause, NodeCommand::RemoveVoter)?,
             "transfer" => self.transfer(clause)?,
-            "drain" | "undrain" => return Err(clause.rejected("this build cannot drain a node")),
-            "rolling" => {
-                let what = "restart a cluster node by node; say `restart` for each";
-                return Err(clause.rejected(format!("this build cannot {what}")));
-            }
             "calm" => vec![Fault::Calm(self.links_or_all(clause)?)],
             "network" => vec![Fault::Network(self.links(clause)?, self.change(clause)?)],
             property => {

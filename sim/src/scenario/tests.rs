@@ -108,6 +108,9 @@ fn action_synonyms_parse_to_the_canonical_fault() {
         ("at 5s flip bit on n3", "disk n3 bit flip"),
         ("at 5s join n5", "join n5"),
         ("at 5s leave n5", "leave n5"),
+        ("at 5s drain n5", "ask n5 drain"),
+        ("at 5s undrain leader", "ask leader end-drain"),
+        ("at 5s rolling restart", "ask leader rolling-restart"),
         ("at 5s ask n2 read key", "ask n2 read \"key\""),
         ("at 5s ask n2 write \"a b\" c", "ask n2 write \"a b\" \"c\""),
         (
@@ -246,7 +249,7 @@ fn invalid_scenario_is_refused_with_line_and_column() {
     refused("at 5s heal for 3s", "1:12", "");
     refused("at 5s reset n1 for 3s", "1:16", "not understood");
     refused("at 5s stall n1 -> n2", "1:21", "how long");
-    refused("at 5s drain n1", "1:7", "this build cannot drain");
+    refused("at 5s rolling n1", "1:15", "expected `restart`");
     refused("queries 3", "1:1", "no workload of queries");
     refused("at 5s crash n5\nat 9s join n5", "2:7", "never left");
     refused("at 5s crash n1\nat 6s resume n1", "2:7", "never paused");
