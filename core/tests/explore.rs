@@ -109,8 +109,8 @@ fn a_change_of_the_voters() {
     explore(bounds, if IS_OPTIMISED { 500_000 } else { 3_000 });
 }
 
-/// Explorations that are too large for a debug build.
-#[cfg(not(debug_assertions))]
+/// Explorations that are too large for a debug build, which only compiles them.
+#[cfg_attr(debug_assertions, allow(dead_code))]
 mod optimised {
     use quorate_core::id::{LogIndex, NodeId, Term};
     use quorate_core::raft::{Entry, Record, Recovered};
@@ -142,7 +142,7 @@ mod optimised {
         bounds
     }
 
-    #[test]
+    #[cfg_attr(not(debug_assertions), test)]
     fn an_entry_of_an_old_term() {
         let mut bounds = figure_3_7();
         bounds.crashes = 1;
@@ -186,8 +186,8 @@ mod mutants {
         assert_detected(bounds, Mutant::VoteNotPersisted, "one vote per term");
     }
 
-    #[cfg(not(debug_assertions))]
-    #[test]
+    #[cfg_attr(not(debug_assertions), test)]
+    #[cfg_attr(debug_assertions, allow(dead_code))]
     fn commit_of_an_old_term_by_counting_replicas_is_detected() {
         let mut bounds = optimised::figure_3_7();
         bounds.heartbeats = 1;
