@@ -2,8 +2,6 @@
 //! faults, and the same plan passes without the mutant. `docs/mutants.md` lists every mutant with
 //! the checker that must catch it, and a seed to try first.
 
-#![cfg(feature = "mutants")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read;
