@@ -209,10 +209,10 @@ pub(super) struct Compaction {
 /// entries it replaces at most doubles the bytes written. Its records end with a copy of the
 /// entries after it, so they need no earlier record, and a log on disk may begin with them.
 ///
-/// A state that is too large is tried again after [`REFUSED_BYTES`] more.
+/// A state that is too large is tried again after `REFUSED_BYTES` more.
 ///
 /// In memory the log is kept from the snapshot before on, so that a follower that lags a little
-/// catches up by entries. [`KEPT_BYTES`] limits that when a snapshot was long overdue.
+/// catches up by entries. `KEPT_BYTES` limits that when a snapshot was long overdue.
 impl Raft {
     /// After how many bytes of committed entries the next snapshot is due.
     pub(super) fn snapshot_threshold(&self) -> usize {
