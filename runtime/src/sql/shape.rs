@@ -373,7 +373,8 @@ impl Scanner<'_> {
 
     /// Appends a literal, unless it continues a list of them.
     fn literal(&mut self, literal: &str) {
-        if self.list == List::Comma {
+        let is_dropped = self.list == List::Comma;
+        if is_dropped {
             self.shape.pop();
             self.tokens -= 1;
         } else {
@@ -382,7 +383,8 @@ impl Scanner<'_> {
             self.tokens += 1;
         }
         self.list = List::Literal;
-        self.has_gap = false;
+        // Otherwise `1,'x'from` would become `0from`, which is a name to MySQL.
+        self.has_gap = is_dropped;
     }
 
     /// Appends the next bytes as they are.

@@ -27,6 +27,16 @@ use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
 use super::analysis::{Analysis, SqlDialect, Tables, Unknown};
 
+/// The table-valued functions of SQLite that read only their arguments.
+const SQLITE_TABLE_FUNCTIONS: [&str; 6] = [
+    "carray",
+    "generate_series",
+    "json_each",
+    "json_tree",
+    "jsonb_each",
+    "jsonb_tree",
+];
+
 /// Functions that change something, lock something, or belong to one session.
 pub(super) const VOLATILE: &[&str] = &[
     "changes",
@@ -402,6 +412,12 @@ impl Finder<'_> {
         ControlFlow::Continue(())
     }
 
+    /// In SQLite, `FROM docs('needle')` passes an argument to the virtual table `docs`.
+    fn may_be_virtual_table(&self, name: &ObjectName) -> bool {
+        let is_function = |it: String| SQLITE_TABLE_FUNCTIONS.contains(&it.as_str());
+        self.dialect == SqlDialect::Sqlite && !self.name(name).is_some_and(is_function)
+    }
+
     /// `TABLE users` is short for `SELECT * FROM users`.
     fn read_table_command(&mut self, body: &SetExpr) -> Flow {
         let mut left = vec![body];
@@ -495,7 +511,9 @@ impl Visitor for Finder<'_> {
                 args: Some(_),
                 ..
             } => {
-                self.others.push(place(name));
+                if !self.may_be_virtual_table(name) {
+                    self.others.push(place(name));
+                }
                 self.call(name)
             }
             TableFactor::Function { name, .. } => self.call(name),

@@ -271,10 +271,10 @@ fn statements_of_sqlite() {
     check(
         &[Sqlite],
         &[
-            ("select * from [Order Items], `a`, \"B\"", "a b", ""),
             ("insert or replace into a values (?1, :name)", "", "a"),
-        ]
-        .map(|(sql, read, write)| (sql, read, write))[1..],
+            ("select * from docs('needle')", "docs", ""),
+            ("select * from a, JSON_EACH(a.tags)", "a", ""),
+        ],
     );
     let names = analyse(Sqlite, "select * from [Order Items], `a`, \"B\"").expect("tables");
     assert_eq!(
@@ -421,6 +421,11 @@ fn parameter_runs_into_no_word() {
         let fresh = Analyser::new(Generic, None).analyse(sql);
         assert_eq!(analyser.analyse(sql), fresh, "{sql}");
     }
+}
+
+#[test]
+fn dropped_literal_still_separates_its_neighbours() {
+    check(&EVERY, &[("select 1,'x'from a", "a", "")]);
 }
 
 #[test]
