@@ -168,11 +168,17 @@ struct Table {
 
 /// On a cache line of its own.
 #[repr(align(64))]
-#[derive(Default)]
 struct Stripe {
-    /// Counts the choices of its threads.
-    turn: AtomicU64,
-    began: AtomicU64,
+    /// The turn at which its first thread begins.
+    first_turn: u64,
+    /// Counts the requests that its threads have routed.
+    routed: AtomicU64,
+}
+
+impl Stripe {
+    fn turn(&self) -> u64 {
+        self.first_turn + self.routed.load(Ordering::Relaxed)
+    }
 }
 
 #[derive(Default)]
@@ -248,13 +254,10 @@ impl Router {
     /// A router that knows nobody yet. Its candidates follow from `seed`.
     pub(crate) fn new(clock: Clock, viewpoint: Viewpoint, seed: u64) -> Router {
         let routes = Arc::new(Routes::new(viewpoint, clock()));
-        let stripes: [Stripe; STRIPES] = std::array::from_fn(|stripe| {
+        let stripes: [Stripe; STRIPES] = std::array::from_fn(|stripe| Stripe {
             // Stripes begin at different places, so that threads do not ask the same nodes at once.
-            let began = seed.rotate_left(u32::try_from(stripe * 4).unwrap_or(0)) >> 32;
-            Stripe {
-                turn: AtomicU64::new(began),
-                began: AtomicU64::new(began),
-            }
+            first_turn: seed.rotate_left(u32::try_from(stripe * 4).unwrap_or(0)) >> 32,
+            routed: AtomicU64::new(0),
         });
         Router {
             id: ROUTERS.fetch_add(1, Ordering::Relaxed),
@@ -358,8 +361,7 @@ impl Router {
     /// serve it. The request is not counted.
     pub(crate) fn preview(&self, request: &Request) -> Result<(Choice, Option<Epoch>), NoTarget> {
         let routes = Arc::clone(&lock(&self.table).routes);
-        let turn = self.stripes[0].turn.load(Ordering::Relaxed);
-        let pick = routes.pick(request, (self.clock)(), turn)?;
+        let pick = routes.pick(request, (self.clock)(), self.stripes[0].turn())?;
         Ok((pick.explain(), pick.epoch))
     }
 
@@ -401,18 +403,23 @@ impl Router {
     }
 
     /// Queries the current table with this thread's next counter value for this kind of request.
-    fn ask<T>(&self, kind: usize, question: impl FnOnce(&Routes<Clock>, u64) -> T) -> T {
+    /// Counts the request as routed if that succeeds.
+    fn ask<T, E>(
+        &self,
+        kind: usize,
+        question: impl FnOnce(&Routes<Clock>, u64) -> Result<T, E>,
+    ) -> Result<T, E> {
         let published = self.published.load(Ordering::Acquire);
         CACHED.with_borrow_mut(|cached| {
             let is_old = |it: &mut Cached| (it.router, it.published) != (self.id, published);
             let old = cached.take_if(is_old);
             let cached = cached.get_or_insert_with(|| self.cache(published, old));
-            self.stripes[cached.stripe]
-                .turn
-                .fetch_add(1, Ordering::Relaxed);
             let turn = &mut cached.turns[kind];
             *turn = turn.wrapping_add(1);
-            question(&cached.routes, *turn)
+            let answer = question(&cached.routes, *turn);
+            let routed = &self.stripes[cached.stripe].routed;
+            routed.fetch_add(answer.is_ok().into(), Ordering::Relaxed);
+            answer
         })
     }
 
@@ -421,8 +428,7 @@ impl Router {
         let (stripe, turns) = old.map_or_else(
             || {
                 let stripe = self.stripes_taken.fetch_add(1, Ordering::Relaxed) % STRIPES;
-                let turn = self.stripes[stripe].turn.load(Ordering::Relaxed);
-                (stripe, [turn; KINDS])
+                (stripe, [self.stripes[stripe].turn(); KINDS])
             },
             |old| (old.stripe, old.turns),
         );
@@ -456,14 +462,9 @@ impl Router {
 
     pub(crate) fn metrics(&self) -> RoutingMetrics {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let turns = self
-            .stripes
-            .iter()
-            .map(|it| count(&it.turn) - count(&it.began));
-        let failures = count(&self.counts.failures);
         RoutingMetrics {
-            queries_routed: turns.sum::<u64>().saturating_sub(failures),
-            routing_failures: failures,
+            queries_routed: self.stripes.iter().map(|it| count(&it.routed)).sum(),
+            routing_failures: count(&self.counts.failures),
             hotspots_detected: count(&self.counts.hot_spots),
             affinity_hits: count(&self.counts.affinity_hits),
             cross_datacenter_routes: count(&self.counts.cross_datacenter),
@@ -599,6 +600,15 @@ mod tests {
             assert_eq!(read_with_affinity(&router, "customers", 7), first);
         }
         assert!(router.metrics().hotspots_detected > 0);
+    }
+
+    #[test]
+    fn pick_that_is_about_to_fail_does_not_count_as_routed() {
+        let router = router(1);
+        let routed = router.ask(0, |_, _| Err::<(), _>(router.metrics().queries_routed));
+        assert_eq!(routed, Err(0));
+        pick(&router, &Request::default()).forget();
+        assert_eq!(router.metrics().queries_routed, 1);
     }
 
     #[test]
