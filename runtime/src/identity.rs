@@ -20,6 +20,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::config::{CONFIG_FILE, ConfigFileError, FileRules, IdentityTable};
 use crate::holder::{Holder, Name, NameProblem, Subject};
+use crate::private;
 
 /// The file with the certificates of the authorities that peers may be signed by.
 pub const CA_FILE: &str = "ca.pem";
@@ -43,7 +44,7 @@ pub struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Source {
     pub(crate) directory: PathBuf,
-    /// A hash of their contents.
+    /// A hash of their contents, and of a mode of the key that a start would refuse.
     contents: u64,
 }
 
@@ -61,6 +62,8 @@ impl Source {
                 read => read.ok().hash(&mut contents),
             }
         }
+        let key_mode = private::exposed_mode(&directory.join(KEY_FILE));
+        key_mode.ok().flatten().hash(&mut contents);
         Ok(Source {
             // The program may change its working directory.
             directory: std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned()),

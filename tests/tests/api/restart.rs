@@ -2,6 +2,8 @@
 
 use std::env;
 use std::fs;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -380,7 +382,7 @@ fn process_restarts_although_its_host_returns_when_the_node_stops() {
 #[test]
 fn exec_runs_the_new_target_of_a_symbolic_link_in_the_same_process() {
     use std::fs;
-    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::os::unix::fs::symlink;
     use std::process::{self, Stdio};
 
     const DIRECTORY: &str = "QUORATE_TEST_EXEC_DIRECTORY";
@@ -659,6 +661,18 @@ async fn only_bridge_does_not_restart(voters: u64) {
 
 #[tokio::test]
 async fn node_with_a_broken_certificate_file_reports_it_and_restarts_only_after_the_repair() {
+    let truncate = |file: &Path| fs::write(file, &fs::read(file)?[..100]);
+    restarts_only_after_the_repair(quorate_tokio::CERTIFICATE_FILE, truncate).await;
+}
+
+#[tokio::test]
+async fn node_whose_key_becomes_readable_for_all_reports_it_and_restarts_only_after_the_repair() {
+    let expose = |file: &Path| fs::set_permissions(file, fs::Permissions::from_mode(0o644));
+    restarts_only_after_the_repair(quorate_tokio::KEY_FILE, expose).await;
+}
+
+/// Damages a file of a learner's identity, so that the learner could not start again.
+async fn restarts_only_after_the_repair(file: &str, damage: fn(&Path) -> io::Result<()>) {
     let directory = tempfile::tempdir().expect("a directory");
     let (test_cluster, node) = (TestCluster::new(directory.path()), NodeId(2));
     let voter = test_cluster.started::<TokioRuntime>(1, 1).await;
@@ -677,9 +691,9 @@ async fn node_with_a_broken_certificate_file_reports_it_and_restarts_only_after_
     learner.join_cluster(seeds).await.expect("it joins");
     members(&voter, 2).await;
 
-    let file = home.join(quorate_tokio::CERTIFICATE_FILE);
-    let intact = fs::read(&file).expect("it was written");
-    fs::write(&file, &intact[..100]).expect("there is room");
+    let (file, intact) = (home.join(file), home.join("intact"));
+    fs::copy(&file, &intact).expect("there is room");
+    damage(&file).expect("it is ours");
     let (runtime, mut events) = (TokioRuntime::default(), voter.subscribe_to_events());
     let restart = |timeout| {
         let (nodes, verify) = (Some(vec![node]), Duration::ZERO);
@@ -704,7 +718,7 @@ async fn node_with_a_broken_certificate_file_reports_it_and_restarts_only_after_
     };
     with_timeout(&runtime, "the problem", reported).await;
 
-    fs::write(&file, intact).expect("there is room");
+    fs::rename(intact, &file).expect("it is ours");
     restart(TIMEOUT).await.expect("a quorum");
     with_timeout(&runtime, "its turn", turn.recv())
         .await
