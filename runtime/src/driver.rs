@@ -662,6 +662,8 @@ impl<S: Runtime> Driver<S> {
             .runtime
             .within(STOP_TIMEOUT, parts.tasks.recv())
             .await;
+        // No connection and no timer is left that could end a call, and the rest may take long.
+        context.directory.fail_all();
         // Before the log is released: the next boot must find what the states have committed.
         let _late = context
             .runtime

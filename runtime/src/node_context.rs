@@ -327,9 +327,7 @@ impl<S: Runtime> NodeContext<S> {
 
     /// Closes all subscriptions of the host.
     pub(crate) fn close_subscribers(&self) {
-        for peer in self.directory.all() {
-            peer.fail();
-        }
+        self.directory.fail_all();
         self.machines.close();
         self.event_bus.close();
         self.services.close();

@@ -87,6 +87,13 @@ impl Directory {
         self.lock().by_node.values().cloned().collect()
     }
 
+    /// Fails all that waits for any peer, because this node has ended.
+    pub(crate) fn fail_all(&self) {
+        for peer in self.all() {
+            peer.fail();
+        }
+    }
+
     /// The counters of all peers, forgotten ones included.
     pub(crate) fn totals(&self) -> Totals {
         let peers = self.lock();

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_lite::future::{block_on, poll_once};
+use futures_lite::future::{block_on, or, poll_once};
 use quorate_runtime::core::recording::{End, Tail};
 use quorate_runtime::{Recording, recordings, replay_file};
-use quorate_tests::cluster::{CLUSTER, TestCluster, event, leader, wait_for_status, with_timeout};
+use quorate_tests::cluster::{
+    CLUSTER, TIMEOUT, TestCluster, event, leader, wait_for_status, with_timeout,
+};
 use quorate_tests::pki::Authority;
 use quorate_tokio::control::Command;
 use quorate_tokio::id::{ClusterId, Lsn, RoleName};
@@ -888,4 +890,30 @@ async fn shutdown_warns_when_it_gives_up_on_a_stalled_disk() {
     node.shutdown().await;
     let log = fs::read_to_string(path).expect("it exists");
     assert!(log.contains("stopped before its write-ahead log"), "{log}");
+}
+
+#[tokio::test]
+async fn request_ends_while_shutdown_still_waits_for_a_stalled_disk() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (test_cluster, disk) = (TestCluster::new(directory.path()), FaultyDisk::default());
+    let node = test_cluster.node(1, 1).disk(Box::new(disk.clone()));
+    let node: ClusterNetworkManager = node.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    leader(&node).await;
+    let other = test_cluster.started::<TokioRuntime>(2, 1).await;
+    let seeds = Vec::from_iter(node.local_addr());
+    other.join_cluster(seeds).await.expect("it joins");
+
+    let shutdown = async {
+        let _unanswered = other.messages().next().await;
+        disk.is_stuck.store(true, Ordering::SeqCst);
+        assert!(poll_once(node.propose(Command::Barrier)).await.is_none());
+        node.status().await.expect("it runs");
+        node.shutdown().await;
+        None
+    };
+    let (target, priority) = (NodeId(2), MessagePriority::Normal);
+    let request = async { Some(node.request(target, "?", priority, TIMEOUT).await) };
+    let first = or(shutdown, request).await;
+    assert_eq!(first, Some(Err(Error::Disconnected { target })));
 }
