@@ -458,7 +458,8 @@ impl<S: Runtime> HeldRole<S> {
     /// keeps it if it reaches a majority in time. Dropping the future changes nothing.
     ///
     /// Keep `margin` below three quarters of `control.role_lease`, less two round trips. With more,
-    /// this returns between two renewals of a healthy node.
+    /// this returns between two renewals of a healthy node. To outlast the loss of the leader,
+    /// leave twice `raft.election_timeout_max` more.
     pub async fn lost_within(&self, margin: Duration) {
         let manager = &self.role.manager;
         let Ok(running) = manager.running() else {
