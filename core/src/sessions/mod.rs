@@ -33,6 +33,7 @@
 //!
 //! Deliberately absent: sessions on disk. They live as long as one of their two nodes does.
 
+mod copy_queues;
 mod early;
 mod record;
 mod round_trips;
@@ -51,6 +52,7 @@ pub use record::{
 };
 use serde::{Deserialize, Serialize};
 
+use self::copy_queues::CopyQueues;
 use self::early::{EarlyCopies, ReceivedCopy};
 use self::round_trips::RoundTrips;
 use self::store::{Store, Stored};
@@ -77,8 +79,6 @@ const NOT_OWNER_AGAIN: Duration = Duration::from_millis(20);
 const COPY_AGAIN: Duration = Duration::from_millis(100);
 /// The longest pause before a request or a copy is retransmitted, unless it waits in a queue.
 const AGAIN_MAX: Duration = Duration::from_secs(2);
-/// Copies for a new backup that are under way at a time. Those of fresh changes go at once.
-const COPIES_MAX: usize = 256;
 /// Changes of one bucket that may be answered before the backup has them.
 const LAG_MAX: usize = 64;
 /// Changes and answers of one bucket that may wait for the backup. Further requests are dropped,
@@ -360,11 +360,7 @@ pub struct Sessions {
     copy_again: Timers<SessionId>,
     /// Apart from those of requests, which include the wait for a lost copy.
     copy_round_trips: RoundTrips,
-    /// Copies for a new backup or a target that wait for their turn.
-    queue: BTreeSet<SessionId>,
-    /// Those that have had their turn and are not confirmed. Copies of fresh changes do not count:
-    /// under load they would take all turns.
-    dequeued: BTreeSet<SessionId>,
+    queues: CopyQueues,
     /// The copies that only show whether their receivers are alive; see `queue_marker`.
     markers: BTreeMap<SessionId, Stamp>,
     /// When copying to new backups began, and how many copies were confirmed since.
@@ -423,8 +419,7 @@ impl Sessions {
             copies: BTreeMap::new(),
             copy_again: Timers::default(),
             copy_round_trips: RoundTrips::default(),
-            queue: BTreeSet::new(),
-            dequeued: BTreeSet::new(),
+            queues: CopyQueues::default(),
             markers: BTreeMap::new(),
             copying_since: Time::ZERO,
             copied: 0,
@@ -769,14 +764,21 @@ impl Sessions {
         })
     }
 
-    /// Sends queued copies until [`COPIES_MAX`] of them are in flight.
-    fn send_queued(&mut self, cx: &mut Context) {
-        while self.dequeued.len() < COPIES_MAX
-            && let Some(session) = self.queue.pop_first()
+    /// Queues the last change of a session for the backup or, if that has it, for the target.
+    fn queue_copy(&mut self, session: SessionId) {
+        if let Some((bucket, copying)) = self.own_bucket(session).zip(self.copies.get(&session))
+            && let Some(to) = copying.lagging(&bucket).next()
         {
-            if self.copies.contains_key(&session) && self.copy_again.moment(&session).is_none() {
-                self.dequeued.insert(session);
-                self.send_copy(cx, session);
+            self.queues.push(to.peer.node, session);
+        }
+    }
+
+    /// Sends the queued copies whose turn it is, unless a fresh change has sent them meanwhile.
+    fn send_queued(&mut self, cx: &mut Context) {
+        while let Some(session) = self.queues.pop() {
+            match self.copy_again.moment(&session) {
+                None => self.send_copy(cx, session),
+                Some(_) => self.queues.remove(session),
             }
         }
     }
@@ -806,7 +808,9 @@ impl Sessions {
         };
         let confirmed = copying.confirmed.entry(by).or_default();
         *confirmed = stamp.max(*confirmed);
-        self.dequeued.remove(&session);
+        if self.queues.is_in_flight(session) {
+            self.queues.remove(session);
+        }
         // A target that has never answered must not delay saves.
         if self.own_bucket(session).and_then(|it| it.target) == Some(by) {
             self.begin_move(session.bucket());
@@ -847,7 +851,7 @@ impl Sessions {
 
     fn forget_copy(&mut self, session: SessionId) -> Option<Copying> {
         self.copy_again.stop(&session);
-        self.dequeued.remove(&session);
+        self.queues.remove(session);
         self.markers.remove(&session);
         self.copies.remove(&session)
     }
@@ -896,12 +900,12 @@ impl Sessions {
         let stamp = self.next_stamp(bucket);
         self.changes += 1;
         let pending = self.copies.get(&first).map(|it| it.stamp);
+        self.copies.entry(first).or_default().stamp = stamp;
         if self.record(first).is_none() && pending == self.markers.remove(&first) {
             self.markers.insert(first, stamp);
         } else {
-            self.queue.insert(first);
+            self.queue_copy(first);
         }
-        self.copies.entry(first).or_default().stamp = stamp;
     }
 
     /// Sends each node its latest marker. Its confirmation also counts for the earlier ones.
@@ -1045,6 +1049,10 @@ impl Sessions {
             if is_awaited || self.copy_again.moment(&session).is_some() {
                 self.send_copy(cx, session);
             }
+            // It may be in the queue of a node that is no receiver any more.
+            if !self.markers.contains_key(&session) {
+                self.queue_copy(session);
+            }
         }
     }
 
@@ -1067,7 +1075,7 @@ impl Sessions {
                 ..Copying::default()
             });
             copying.stamp = copying.stamp.max(stamp);
-            self.queue.insert(session);
+            self.queue_copy(session);
         }
         if bucket.target.is_some() {
             self.queue_marker(number, bucket);

@@ -4,6 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::copy_queues::COPIES_MAX;
 use super::*;
 use crate::control::sessions::Placement;
 use crate::control::{Command, Envelope, State};
@@ -872,6 +873,44 @@ fn second_new_backup_gets_its_copies_in_turns_too() {
     assert_eq!(cluster.messages.len(), COPIES_MAX);
     cluster.run();
     assert_eq!(cluster.nodes[&2].held[&0].records.len(), 1000);
+}
+
+/// n1 has more sessions for n4 than may be under way, and n4 confirms none.
+fn cluster_with_a_silent_backup() -> Cluster {
+    let mut cluster = busy_cluster(COPIES_MAX + 10);
+    cluster.run();
+    cluster.cut.insert(4);
+    cluster.place(1, Some(4));
+    cluster.run();
+    cluster
+}
+
+/// The log gives n1's bucket 1, which has 100 sessions, to another backup and target.
+fn place_second_bucket(cluster: &mut Cluster, backup: u64, target: Option<u64>) {
+    let buckets = vec![Placement {
+        bucket: 1,
+        expected: cluster.log.buckets().get(1).unwrap().epoch,
+        owner: peer(1),
+        backup: Some(peer(backup)),
+        target: target.map(peer),
+    }];
+    cluster.apply(SessionCommand::Place { buckets });
+    cluster.run();
+}
+
+#[test]
+fn silent_backup_does_not_hold_up_the_copies_for_another() {
+    let mut cluster = cluster_with_a_silent_backup();
+    place_second_bucket(&mut cluster, 2, None);
+    assert_eq!(cluster.nodes[&2].stored(1).len(), 100);
+}
+
+#[test]
+fn target_that_replaces_a_silent_backup_gets_the_copies_that_waited_for_that() {
+    let mut cluster = cluster_with_a_silent_backup();
+    place_second_bucket(&mut cluster, 4, Some(2));
+    place_second_bucket(&mut cluster, 2, None);
+    assert_eq!(cluster.nodes[&2].stored(1).len(), 100);
 }
 
 #[test]
