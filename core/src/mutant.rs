@@ -3,7 +3,7 @@
 //!
 //! This file lists the mutants inside the core; the simulator's faulty hosts are the others. In
 //! production code a mutant is only a `mutant!(Name)`, which is true while that mutant is active.
-//! Each has one call, except `TwoGrantsUnderWay`: two places uphold the rule that it breaks.
+//! Each has one call, except `NoDedup` and `TwoGrantsUnderWay`: two places uphold their rules.
 //!
 //! One mutant at a time is active, in the thread that runs the simulation. Without the feature
 //! `mutants` the macro is the constant `false`, and the rest of this file is not compiled.
@@ -99,16 +99,12 @@ mod list {
         LeavesWithVote => "leaves-with-vote",
         /// The next node restarts before the last one is back.
         RestartHurries => "restart-hurries",
-        /// An exclusive role is granted before its last holder has stopped.
-        ExclusiveRoleHurries => "exclusive-role-hurries",
         /// An entry of an earlier term is committed by counting.
         CommitOldTerm => "commit-old-term",
         /// A leader commits only what every voter holds.
         CommitWaitsForAll => "commit-waits-for-all",
         /// A leader counts on its lease for longer than its voters keep their promise.
         LeaseOutlivesPromise => "lease-outlives-promise",
-        /// A snapshot names the voters in force when it is written down, not as of its last entry.
-        SnapshotOfLaterVoters => "snapshot-of-later-voters",
         /// A replica of the host's state applies entries whose effect it holds already.
         MachineRepeatsEntries => "machine-repeats-entries",
         /// A snapshot leaves out which requests have taken effect.
@@ -123,14 +119,10 @@ mod list {
         BelievesOwnDeath => "believes-own-death",
         /// An old "alive" overrides a suspicion or a death of the same incarnation.
         OldAliveResurrects => "old-alive-resurrects",
-        /// A member is suspected without a confirmation.
-        BelievesOneWord => "believes-one-word",
         /// A member that answers is declared dead because others say so.
         BelievesOthersOverAnswers => "believes-others-over-answers",
         /// A node takes any number of members that have never been in contact with it.
         TakesAllHearsay => "takes-all-hearsay",
-        /// A node applies a feature level that its build does not know.
-        AppliesUnknownLevel => "applies-unknown-level",
         /// A node asks the leader about reads before the level that brings this is in force.
         ForwardsReadsEarly => "forwards-reads-early",
         /// A repeated request takes effect again.
@@ -145,8 +137,6 @@ mod list {
         OutboxUnbounded => "outbox-unbounded",
         /// A role is granted again while a grant of it is under way.
         TwoGrantsUnderWay => "two-grants-under-way",
-        /// A role is moved off a live holder.
-        MovesRoleOfLiveHolder => "moves-role-of-live-holder",
         /// An owner writes again under the version of its last write.
         StateVersionReused => "state-version-reused",
         /// A node that reaches all members again does not withdraw its list of unreachable ones.

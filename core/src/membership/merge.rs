@@ -289,7 +289,7 @@ impl Membership {
         update.state = match same_boot {
             // The tombstone of an unknown boot does no harm.
             None if update.state == State::Dead => State::Dead,
-            _ if !relays_answer || mutant!(BelievesOneWord) => State::Suspect,
+            _ if !relays_answer => State::Suspect,
             Some(member) if member.incarnation == update.incarnation => member.state,
             Some(_) | None => State::Alive,
         };

@@ -187,7 +187,7 @@ impl Node {
         };
         let is_raised = *to > self.control.state().level();
         let incompatible = self.config.levels.incompatibility_with(*to);
-        incompatible.filter(|_| is_raised && !mutant!(AppliesUnknownLevel))
+        incompatible.filter(|_| is_raised)
     }
 
     /// Halts the node: the process must end.

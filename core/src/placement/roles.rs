@@ -180,7 +180,6 @@ impl Roles {
             }
         } else if let Some(stopped) = stopped.filter(|stopped| now < *stopped)
             && expired.is_some()
-            && !mutant!(ExclusiveRoleHurries)
         {
             return review.again_at(stopped);
         }
@@ -341,7 +340,6 @@ fn is_well_placed(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool 
     }
     match spec.placement {
         Placement::Leader if serving(cluster.me.node, cluster).is_some() => holder == cluster.me,
-        Placement::Voter if mutant!(MovesRoleOfLiveHolder) => false,
         // A leader that cannot take the role leaves it where it is (I3).
         Placement::Leader | Placement::Voter => serving(holder.node, cluster) == Some(holder),
     }

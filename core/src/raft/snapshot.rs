@@ -266,10 +266,7 @@ impl Raft {
         let (Some(term), true) = (term, index > last) else {
             return;
         };
-        let voters = match mutant!(SnapshotOfLaterVoters) {
-            true => self.voters.now().clone(),
-            false => self.log.voters_at(index).1.now().clone(),
-        };
+        let voters = self.log.voters_at(index).1.now().clone();
         let snapshot = Snapshot::new(index, term, voters, state);
         self.stats.snapshots_taken += 1;
         let bytes = snapshot.meta().len;

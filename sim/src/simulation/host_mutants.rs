@@ -490,9 +490,39 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
-        "raises-level-unasked",
-        "A leader raises the feature level to one that a voter's build does not know.",
+        "applies-unknown-level",
+        "A node applies a feature level that its build does not know.",
         HostFault::Misconfigures(|config| config.levels = LevelRange::OURS),
+    ),
+    (
+        "believes-one-word",
+        "A member is suspected without a confirmation.",
+        HostFault::Misconfigures(|config| config.membership.lifeguard.dogpile = false),
+    ),
+    (
+        "snapshot-of-later-voters",
+        "A snapshot names the voters in force when it is sent, not as of its last entry.",
+        HostFault::AltersSent(|view, message| {
+            if let Raft(raft::Message::InstallSnapshot(install)) = message {
+                install.part.of.voters = view.raft().voters().now().clone();
+            }
+        }),
+    ),
+    (
+        "moves-role-of-live-holder",
+        "A role is moved off a live holder.",
+        HostFault::Misconfigures(|config| {
+            for role in config.roles.iter_mut().filter(|it| !it.exclusive) {
+                role.placement = control::Placement::Leader;
+            }
+        }),
+    ),
+    (
+        "exclusive-role-hurries",
+        "An exclusive role is granted before its last holder has stopped.",
+        HostFault::Misconfigures(|config| {
+            config.roles.iter_mut().for_each(|it| it.exclusive = false);
+        }),
     ),
     (
         "role-on-witness",
