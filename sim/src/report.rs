@@ -56,10 +56,13 @@ impl Totals {
         now.saturating_sub(self.last_acknowledged_ns)
     }
 
-    /// A write was acknowledged.
-    pub fn gap(&mut self, now: u64) {
-        let last = self.last_acknowledged_ns;
-        if last > 0 && now - last > self.longest_gap_ns {
+    /// A write was acknowledged. If it is the first, its gap counts from `first_from`.
+    pub(crate) fn on_acknowledged(&mut self, now: u64, first_from: u64) {
+        let last = match self.last_acknowledged_ns {
+            0 => first_from,
+            last => last,
+        };
+        if now - last > self.longest_gap_ns {
             (self.longest_gap_ns, self.longest_gap_from_ns) = (now - last, last);
         }
         self.last_acknowledged_ns = now;

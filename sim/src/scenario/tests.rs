@@ -610,6 +610,35 @@ fn outage_until_the_end_counts_as_a_gap() {
 }
 
 #[test]
+fn outage_before_the_first_write_counts_as_a_gap_but_the_first_election_does_not() {
+    let text = "nodes 3\nat 500ms isolate n1 n2 n3 for 5s\nexpect gap <= 4s\nend at 15s";
+    let report = des::run(&Plan::from_text("t", text).unwrap(), Options::default());
+    assert!(!report.expectations[0].met);
+    assert_passes("nodes 3\nconfig raft.heartbeat_interval 1s\nexpect gap <= 1s\nend at 20s");
+}
+
+#[test]
+fn rolling_restart_may_outlast_the_bound_of_the_member_lists() {
+    assert_passes(
+        "nodes 30\npreset wan\nmessages none\nnetwork latency 80ms\n\
+         at 5s rolling restart\nheal at 6s",
+    );
+}
+
+#[test]
+fn wiped_node_that_may_not_be_rebuilt_has_lost_no_write() {
+    assert_passes(
+        "nodes 3\nconfig rebuild false\nconfig bootstrap agreed\n\
+         at 3s crash n2 wiped for 1s\nheal at 10s",
+    );
+}
+
+#[test]
+fn lone_node_may_keep_the_state_of_an_invented_member_for_long() {
+    assert_passes("nodes 2\nvoters 1\nat 3s hostile n2\nheal at 10s");
+}
+
+#[test]
 fn plan_built_in_code_round_trips_through_its_text() {
     let mut plan = Plan::quiet("q", 1, 3);
     plan.schedule(

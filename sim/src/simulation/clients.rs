@@ -328,7 +328,12 @@ impl Simulation {
             let (by, since) = (self.hosts[host].id, self.now - heal.ns());
             self.checkers.progress.acknowledged(by, since);
         }
-        self.totals.gap(self.now);
+        // Without a fault, the wait for the first leader is no outage.
+        let first_from = match self.had_fault {
+            true => self.clients.begin_ns,
+            false => self.now,
+        };
+        self.totals.on_acknowledged(self.now, first_from);
     }
 }
 

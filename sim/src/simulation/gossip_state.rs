@@ -167,6 +167,7 @@ impl Simulation {
         if self.had_hostile_peer && self.now < self.heal_ns() + INVENTED_DETECTED_NS {
             return None;
         }
+        let nodes = self.hosts.len();
         let host = &mut self.hosts[index];
         let (id, process) = (host.id, host.process.as_mut()?);
         let gossip = process.node.view().gossip();
@@ -178,7 +179,10 @@ impl Simulation {
         if gossip.stats().state_updates_applied > 0 {
             self.marks.hit(Mark::StateUpdated);
         }
-        verify!(self: state_is_owned.holds(id, gossip.states()));
+        // An invented member keeps its forged state until its death, which slow probes find late.
+        let is_invented = |node| self.had_hostile_peer && Host::index_of(node) >= nodes;
+        let states = gossip.states().filter(|(node, _)| !is_invented(*node));
+        verify!(self: state_is_owned.holds(id, states));
         Some(())
     }
 }

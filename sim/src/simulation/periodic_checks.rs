@@ -26,6 +26,8 @@ use crate::span::Span;
 const MEMBERS_PER_CHECK: usize = 1_000;
 /// This long after the heal, every node must have all acknowledged writes.
 const SETTLED: Span = Span::from_ms(25_000);
+/// A rolling restart may go on after the heal. The member lists have this long to follow each turn.
+const RESTART_KNOWN: Span = Span::from_ms(10_000);
 /// The interval between periodic checks.
 pub(super) const CHECK_INTERVAL_NS: u64 = 100_000_000;
 
@@ -197,7 +199,11 @@ impl Simulation {
             true => since.saturating_sub(hostile::INVENTED_DETECTED_NS),
             false => since,
         };
-        verify!(self: membership_converges.check(since, outlier, &truth));
+        let agree = (self.checkers.membership_converges).check(since, outlier, &truth);
+        let is_recent = |stop| self.now < stop + RESTART_KNOWN.ns();
+        if !self.planned_stop_at.is_some_and(is_recent) {
+            self.verify("membership_converges", agree);
+        }
         if self.now.is_multiple_of(GOSSIP_INTERVAL_NS) {
             let work = outlier.is_none().then(|| self.placement_work()).flatten();
             verify!(self: placement_settles.check(self.now, work));
@@ -266,7 +272,11 @@ impl Simulation {
         let settled = self.checkers.progress.core.has_quorum()
             && heal.is_some_and(|heal| heal.ns().saturating_add(wait) <= self.plan.end.ns());
         for index in 0..self.hosts.len() {
-            let missing = self.missing(index, |at, commit| settled || at <= commit);
+            // With `rebuild` off, a node that has lost its disk waits for the operator.
+            let host = &self.hosts[index];
+            let is_empty = |view: View<'_>| view.raft().last_index() == LogIndex(0);
+            let catches_up = host.config.rebuild || !host.view().is_some_and(is_empty);
+            let missing = self.missing(index, |at, commit| settled && catches_up || at <= commit);
             // The lowest index, so that a node's lag does not hide a loss.
             if let (Some(at), Some(view)) = (missing.iter().min(), self.hosts[index].view()) {
                 let checker = &self.checkers.acknowledged_survive;
