@@ -127,7 +127,7 @@ impl Coordinator {
         if operations.is_empty() {
             return cx.reply(ticket, Outcome::Committed);
         }
-        if !self.admit(&operations) {
+        if !self.admit(cx.now, &operations) {
             return cx.reply(ticket, Outcome::Busy);
         }
         if let Some(epoch) = self.epoch {
@@ -140,10 +140,18 @@ impl Coordinator {
     }
 
     /// Makes room for a new transaction; false if there is none.
-    fn admit(&mut self, operations: &Operations) -> bool {
+    fn admit(&mut self, now: Time, operations: &Operations) -> bool {
         let all = self.running.len() + self.waiting.len();
         if all < COORDINATED_MAX {
             return true;
+        }
+        // The log would fill up, and then refuse commits while participants hold their locks. If
+        // the stall lasts, a participant hangs, and the others go on in a new epoch.
+        if let Some(since) = self.settle_stalled_since() {
+            if now < since + VOTE_TIMEOUT {
+                return false;
+            }
+            self.epoch = None;
         }
         let finishing = self.running.values().filter(|it| it.is_finishing()).count();
         let undecided = all - finishing;
@@ -161,12 +169,24 @@ impl Coordinator {
         true
     }
 
+    /// Whether many transactions have begun since the log could last forget decisions.
+    fn has_unsettled_backlog(&self) -> bool {
+        self.epoch.is_some() && self.next.saturating_sub(self.settled) >= 2 * NUMBERS_MAX as u64
+    }
+
+    /// `Settle` can pass only [`NUMBERS_MAX`] unfinished transactions. If one more causes a
+    /// backlog, returns when it began. Those that wait for votes or for the log end by themselves.
+    fn settle_stalled_since(&self) -> Option<Time> {
+        let epoch = self.epoch.filter(|_| self.has_unsettled_backlog())?;
+        let oldest = self.running_in(epoch).map(|(_, it)| it);
+        let mut stuck = oldest.take_while(|it| !it.may_need_decision());
+        Some(stuck.nth(NUMBERS_MAX)?.since)
+    }
+
     /// How many transactions do not count against a new one: those that wait for a lone participant
     /// which it does not name. They have no timeout, so one that hangs would stop all others.
     fn exempt(&self, operations: &Operations) -> usize {
-        // `Settle` stalls beyond `NUMBERS_MAX` unfinished transactions. The log would fill up, and
-        // then refuse commits while participants hold their locks.
-        if self.next.saturating_sub(self.settled) >= 2 * NUMBERS_MAX as u64 {
+        if self.has_unsettled_backlog() {
             return 0;
         }
         let is_named = |node: &NodeId| operations.keys().any(|peer| peer.node == *node);

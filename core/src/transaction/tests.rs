@@ -1128,21 +1128,58 @@ fn lone_participant_that_hangs_does_not_stop_the_transactions_of_others() {
         cluster.run();
     }
     assert_eq!(core::mem::take(&mut cluster.outcomes), [Outcome::Busy]);
-    let refusal = |cluster: &mut Cluster| {
-        (0..3 * COORDINATED_MAX).find_map(|_| {
-            cluster.begin(1, &[(1, YES), (2, YES)]);
-            cluster.run();
-            cluster
-                .outcomes
-                .pop()
-                .filter(|it| *it != Outcome::Committed)
-        })
-    };
-    assert_eq!(refusal(&mut cluster), None);
+    assert_eq!(first_failure(&mut cluster, 3 * COORDINATED_MAX), None);
     // With one more, the log could settle nothing: new transactions are refused before it is full.
     cluster.crash(4);
     cluster.begin(1, &[(4, YES)]);
-    assert_eq!(refusal(&mut cluster), Some(Outcome::Busy));
+    assert_refused_until_the_epoch_is_replaced(&mut cluster);
+}
+
+#[test]
+fn hung_participant_with_lone_and_unconfirmed_transactions_does_not_fill_the_log() {
+    let mut cluster = Cluster::new(3);
+    cluster.crash(3);
+    for _ in 0..600 {
+        cluster.begin(1, &[(3, YES)]);
+        cluster.begin(1, &[(2, NO), (3, YES)]);
+        cluster.run();
+    }
+    cluster.outcomes.clear();
+    assert_refused_until_the_epoch_is_replaced(&mut cluster);
+}
+
+#[test]
+fn transactions_that_wait_for_a_vote_get_no_others_refused() {
+    let mut cluster = Cluster::new(3);
+    cluster.crash(3);
+    let begin_with_hung = |cluster: &mut Cluster| {
+        (0..600).for_each(|_| cluster.begin(1, &[(2, YES), (3, YES)]));
+        cluster.run();
+    };
+    begin_with_hung(&mut cluster);
+    cluster.now = cluster.now + coordinator::VOTE_TIMEOUT;
+    cluster.step(0, Input::Tick);
+    cluster.begin(1, &[(2, YES), (3, YES)]);
+    assert_eq!(first_failure(&mut cluster, 2 * COORDINATED_MAX), None);
+    begin_with_hung(&mut cluster);
+    assert_eq!(first_failure(&mut cluster, 1), None);
+}
+
+/// The first outcome other than a commit, in up to `count` transactions of n1 with n2.
+fn first_failure(cluster: &mut Cluster, count: usize) -> Option<Outcome> {
+    (0..count).find_map(|_| {
+        cluster.begin(1, &[(1, YES), (2, YES)]);
+        cluster.run();
+        let outcome = cluster.outcomes.pop().expect("it ends at once");
+        (outcome != Outcome::Committed).then_some(outcome)
+    })
+}
+
+fn assert_refused_until_the_epoch_is_replaced(cluster: &mut Cluster) {
+    let count = 3 * COORDINATED_MAX;
+    assert_eq!(first_failure(cluster, count), Some(Outcome::Busy));
+    cluster.now = cluster.now + coordinator::VOTE_TIMEOUT;
+    assert_eq!(first_failure(cluster, count), None);
 }
 
 /// Two nodes coordinate transactions with each other. Each uplink carries one message of class
