@@ -358,7 +358,8 @@ fn fmt_still_votes(
         Some(it) => write!(
             f,
             "this node stays a member: it votes, and {it}, which leads, has not handed its vote \
-             over yet; make sure that another node can vote, and leave again"
+             over yet; make sure that another node can vote and that placement is not paused, and \
+             leave again"
         ),
     }
 }

@@ -693,6 +693,30 @@ mod voters {
     }
 
     #[test]
+    fn dead_voters_go_first_if_a_removal_would_leave_no_live_majority() {
+        let mut fixture = voter_management(&[1, 2, 3, 4, 5], 5);
+        (2..=5).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, leading);
+        (4..=5).for_each(|node| drop(step(&mut fixture, 2, gone(node, false))));
+        step(&mut fixture, 3, removed(&[3]));
+        assert_eq!(step(&mut fixture, 32, tick), change(&[4, 5], &[]));
+        let three = voters(Voters::of(set(&[1, 2, 3])));
+        assert_eq!(step(&mut fixture, 33, three), change(&[3], &[]));
+    }
+
+    #[test]
+    fn voters_leave_in_steps_if_one_change_would_leave_no_live_majority() {
+        let mut fixture = voter_management(&[1, 2, 3, 4, 5], 5);
+        (2..=5).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        step(&mut fixture, 1, gone(5, false));
+        (2..=4).for_each(|node| drop(step(&mut fixture, 40, leaving(node, true))));
+        assert_eq!(step(&mut fixture, 40, leading), change(&[2], &[]));
+        let mut after = |left| step(&mut fixture, 50, voters(Voters::of(set(left))));
+        assert_eq!(after(&[1, 3, 4, 5]), change(&[5], &[]));
+        assert_eq!(after(&[1, 3, 4]), change(&[3, 4], &[]));
+    }
+
+    #[test]
     fn leader_is_the_last_voter_to_leave() {
         let mut fixture = voter_management(&[1, 2, 3], 3);
         (2..=3).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));

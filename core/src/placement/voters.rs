@@ -15,7 +15,8 @@
 //! * I1. One change at a time; it is proposed again only when it is over or `RETRY` has passed.
 //! * I2. A change never lowers the number of voters that may fail, and never turns an odd number of
 //!   voters into an even one, which needs one more vote and survives no more failures. The
-//!   exception is a node that is removed or leaves: it loses its vote unless it is the last voter.
+//!   exception is a node that is removed or leaves: it loses its vote unless it is the last voter,
+//!   or the others would have no live majority. Where smaller steps lead there, the dead go first.
 //! * I3. A witness becomes a voter only as the last of a change, when no other live learner is left
 //!   for that place, or none in a zone that needs the vote; the number of voters is odd then, and
 //!   most of them are live members that are no witnesses. Nor are voters let go where that would
@@ -229,26 +230,8 @@ impl VoterManagement {
                 return Some(swap);
             }
         }
-        let must_go =
-            |node: &NodeId| cluster.is_removed_or_leaving(*node) || cluster.has_left(*node);
-        let mut fewer = VoterChange {
-            add: BTreeSet::new(),
-            remove: dead.iter().copied().filter(must_go).collect(),
-        };
-        if fewer.remove.len() == count {
-            // The last voter is the leader.
-            fewer.remove.remove(&cluster.me.node);
-        }
-        if (1..count).contains(&fewer.remove.len()) {
-            // The host wants them gone, even if that leaves an even number.
-            return Some(fewer);
-        }
         if !dead.is_empty() {
-            // Fewer voters need a smaller majority: 5 of which 2 are dead tolerate no further
-            // failure, the other 3 alone tolerate one.
-            fewer.remove = dead.iter().copied().take(wanted).collect();
-            let leaves_enough = count >= wanted + 2 && dead.len() >= wanted;
-            return (leaves_enough && is_well_composed(&fewer, cluster)).then_some(fewer);
+            return shrink(dead, wanted, cluster);
         }
         if wanted == 1 && !self.kept_for.is_empty() {
             spares.retain(|it| self.kept_for.contains_key(&it.node));
@@ -351,6 +334,39 @@ impl VoterManagement {
             !is_voter && stays && is_ready
         });
         learners.collect()
+    }
+}
+
+/// A change that removes voters for which there is no replacement: those that the host wants gone,
+/// or `wanted` of the others.
+fn shrink(dead: &BTreeSet<NodeId>, wanted: usize, cluster: &Cluster<'_>) -> Option<VoterChange> {
+    let voters = cluster.voters.now();
+    let is_live = |node: &NodeId| cluster.live_member(*node).is_some();
+    let without = |remove| VoterChange {
+        add: BTreeSet::new(),
+        remove,
+    };
+    // Fewer voters need a smaller majority: 5 of which 2 are dead tolerate no further failure, the
+    // other 3 alone tolerate one.
+    let gone = dead.iter().copied().filter(|it| !is_live(it));
+    let without_dead = Some(without(gone.take(wanted).collect())).filter(|it| {
+        it.remove.len() == wanted && voters.len() >= wanted + 2 && is_well_composed(it, cluster)
+    });
+    // These go even if that leaves an even number.
+    let must_go = |node: &NodeId| cluster.is_removed_or_leaving(*node) || cluster.has_left(*node);
+    let mut all: BTreeSet<NodeId> = dead.iter().copied().filter(must_go).collect();
+    if all.len() == voters.len() {
+        // The last voter is the leader.
+        all.remove(&cluster.me.node);
+    }
+    let Some(&first) = all.iter().min_by_key(|it| is_live(it)) else {
+        return without_dead;
+    };
+    let left = || voters.difference(&all);
+    match left().filter(|it| is_live(it)).count() >= majority(left().count()) {
+        true => Some(without(all)),
+        // Raft would refuse that. Smaller steps may lead there.
+        false => without_dead.or_else(|| Some(without([first].into()))),
     }
 }
 
