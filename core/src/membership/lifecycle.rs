@@ -18,7 +18,7 @@ use crate::id::{NodeId, Peer};
 use crate::id_map::IdMap;
 use crate::time::{Deadline, Time, Timer, Wake};
 
-/// Members that get a leave directly; the others get it by gossip.
+/// How many members get a leave directly, beside the connected ones. The others get it by gossip.
 const DIRECT_LEAVES_MAX: usize = 64;
 
 /// The lifecycle state of this node.
@@ -118,10 +118,15 @@ impl Membership {
         self.queue.clear();
         self.leave_timer.set(now + self.config.leave_timeout);
         let mut members = self.draw_live(DIRECT_LEAVES_MAX);
-        // A connected member that is listed as dead may have just come back.
-        let dead = self.table.dead().iter();
-        members.extend(dead.filter(|it| self.connected.contains(**it)));
-        for to in members.into_iter().take(DIRECT_LEAVES_MAX) {
+        // A connected member accepts a leave only from the leaving node, and does not gossip one
+        // that it hears from others. One that is listed as dead may have just come back.
+        let is_missing = |it: &NodeId| {
+            self.table.state(*it).is_some_and(|it| it != State::Left) && !members.contains(it)
+        };
+        members.extend(Vec::from_iter(
+            self.connected.ends.keys().filter(is_missing),
+        ));
+        for to in members {
             self.send_gossip(to, self.own_update());
         }
         self.queue.push(self.me.node);

@@ -148,11 +148,13 @@ const RESET_AFTER: u32 = 300;
 /// How often this node was declared dead recently, and whether it may refute.
 ///
 /// Flap damping: a node that is declared dead and refutes would flap while its problem comes and
-/// goes (Rapid §2.1 shows that for nodes that receive nothing). From its third death within five
-/// minutes on, it refutes only after it has received messages for a while without a break, and each
-/// time for longer. A death does not count when the node hears of it from the member that reported
-/// the last one: otherwise one liar could keep it a suspect for good. Nor does a node wait that
-/// has kept its quorum during a partition: the other side has declared it dead.
+/// goes (Rapid §2.1 shows that for nodes that receive nothing). From its third death on, it refutes
+/// only after it has received messages for a while without a break, and each time for longer. Five
+/// minutes without a death reset the count.
+///
+/// A death does not count when the node hears of it from the member that reported the last one:
+/// otherwise one liar could keep it a suspect for good. Nor does a node wait that has kept its
+/// quorum during a partition: the other side has declared it dead.
 ///
 /// Invariants: D1 only this node's own refutation waits; updates about others are not affected, so
 /// tables converge as usual. D2 the first two deaths cost nothing: a partition heals at once. D3

@@ -222,6 +222,20 @@ fn graceful_leave_is_seen_as_left_and_never_as_dead() {
 }
 
 #[test]
+fn leave_reaches_every_connected_member_of_a_large_cluster() {
+    let mut net = Net::joined(100);
+    let leaving = net.now;
+    // All have joined through n1, so they are connected to it.
+    net.step(NodeId(1), Input::Leave);
+    net.run(SECOND);
+    for observer in 2..=100 {
+        let observed = net.about(observer, 1, leaving);
+        let has_left = matches!(observed[..], [(_, MemberEvent::Left { .. })]);
+        assert!(has_left, "n{observer}: {observed:?}");
+    }
+}
+
+#[test]
 fn leave_then_join_in_one_process() {
     let mut net = Net::joined(4);
     net.step(NodeId(4), Input::Leave);
