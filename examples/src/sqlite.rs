@@ -13,8 +13,8 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_tokio::id::LogIndex;
@@ -29,6 +29,9 @@ use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 
 /// The table that knows how much of the log the database holds.
 const OWN_TABLE: &str = "quorate";
+
+/// A panic may have left the transaction incomplete, so all later calls panic, too.
+const BROKEN: &str = "an earlier call has failed";
 
 /// A database that is equal on every node.
 pub(crate) struct Sqlite {
@@ -66,19 +69,13 @@ impl Sqlite {
 
     /// The rows of a query, each as text; `InvalidQuery` if it is a change.
     pub(crate) fn query(&self, sql: &str) -> rusqlite::Result<Vec<String>> {
-        let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut statement = prepare(&mut database, sql, is_within)?;
-        // `COMMIT` counts as reading, too.
-        if !statement.readonly() || statement.column_count() == 0 {
-            return Err(rusqlite::Error::InvalidQuery);
+        let mut database = self.database.lock().expect(BROKEN);
+        let rows = select(&mut database, sql);
+        // A query that runs out of memory or disk has SQLite undo the transaction.
+        if database.is_autocommit() {
+            redo(&mut database, &self.uncommitted);
         }
-        let columns = statement.column_count();
-        let row = |row: &rusqlite::Row<'_>| {
-            let value = |column| Ok(format!("{:?}", row.get_ref(column)?));
-            let values: rusqlite::Result<Vec<String>> = (0..columns).map(value).collect();
-            Ok(values?.join(" | "))
-        };
-        statement.query_map([], row)?.collect()
+        rows
     }
 
     /// Where a snapshot lies while it is written or read. What a crash has left there goes, since
@@ -105,7 +102,7 @@ impl Sqlite {
     }
 
     fn number(&self, sql: &str) -> io::Result<u64> {
-        let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+        let database = self.database.lock().expect(BROKEN);
         let number: i64 = database
             .query_row(sql, [], |row| row.get(0))
             .map_err(failed)?;
@@ -214,7 +211,34 @@ fn prepare<'a>(
 }
 
 fn own(database: &mut Mutex<Connection>) -> &mut Connection {
-    database.get_mut().unwrap_or_else(PoisonError::into_inner)
+    database.get_mut().expect(BROKEN)
+}
+
+fn select(database: &mut Connection, sql: &str) -> rusqlite::Result<Vec<String>> {
+    let mut statement = prepare(database, sql, is_within)?;
+    // `COMMIT` counts as reading, too.
+    if !statement.readonly() || statement.column_count() == 0 {
+        return Err(rusqlite::Error::InvalidQuery);
+    }
+    let columns = statement.column_count();
+    let row = |row: &rusqlite::Row<'_>| {
+        let value = |column| Ok(format!("{:?}", row.get_ref(column)?));
+        let values: rusqlite::Result<Vec<String>> = (0..columns).map(value).collect();
+        Ok(values?.join(" | "))
+    };
+    statement.query_map([], row)?.collect()
+}
+
+/// Begins the transaction that SQLite has undone anew, with the statements that it had.
+fn redo(database: &mut Connection, uncommitted: &[String]) {
+    let _or_halts_later = database.execute_batch("BEGIN");
+    for earlier in uncommitted {
+        let _as_before = execute(database, earlier);
+        assert!(
+            !database.is_autocommit(),
+            "SQLite undoes it again and again"
+        );
+    }
 }
 
 /// Does what a user wants, and returns how many rows it has changed.
@@ -276,14 +300,7 @@ impl StateMachine for Sqlite {
         let done = execute(database, &sql);
         // A row that is too large has SQLite undo the whole transaction, with earlier statements.
         if database.is_autocommit() {
-            let _or_halts_below = database.execute_batch("BEGIN");
-            for earlier in &self.uncommitted {
-                let _as_before = execute(database, earlier);
-                assert!(
-                    !database.is_autocommit(),
-                    "SQLite undoes it again and again"
-                );
-            }
+            redo(database, &self.uncommitted);
         } else {
             self.uncommitted.push(sql);
         }
