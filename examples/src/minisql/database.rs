@@ -269,18 +269,14 @@ impl Database {
                 let file = copy.bytes()?;
                 let within = ASK + Duration::from_millis(file.len() as u64 / bytes_per_ms);
                 let sent = self.send_copy(table.id, &file, new, within);
-                let Ok(sent) = timeout(within, sent).await else {
+                let sent = timeout(within, sent).await;
+                bytes_per_ms = match sent {
+                    Ok(_) => COPY_BYTES_PER_MS,
                     // The link may be slower than assumed.
-                    bytes_per_ms = (bytes_per_ms / 4).max(100);
-                    eprintln!(
-                        "{}: table {name}: the copy to {} is late",
-                        self.me(),
-                        new.node
-                    );
-                    continue;
+                    Err(_) => (bytes_per_ms / 4).max(100),
                 };
-                bytes_per_ms = COPY_BYTES_PER_MS;
-                if let Err(error) = sent {
+                let late = |_| Err(format!("the copy to {} is late", new.node).into());
+                if let Err(error) = sent.unwrap_or_else(late) {
                     eprintln!("{}: table {name}: {error}", self.me());
                     *failures.entry(new.node).or_default() += 1;
                     copy.own(Some((held.epoch(), copies.clone())));
