@@ -827,14 +827,19 @@ fn compare_positions(
     is_first: bool,
 ) -> Verdict {
     let mut standbys = standbys(answers);
+    // A node that has just started can get the role before its tags are known.
+    let may_lead = is_first || own.priority > 0;
     // An earlier primary may have gone on for a moment after the promotion of the next one.
     let own = own.position.filter(|_| is_first || own.is_standby);
     let best = answers
         .iter()
         .filter(|(node, _)| is_first || standbys.contains(node))
         .max_by_key(|(_, it)| (it.position, !it.is_draining));
-    if let Some((node, _)) = best.filter(|(_, it)| it.position > own) {
+    if let Some((node, _)) = best.filter(|(_, it)| it.position > own || !may_lead) {
         return Verdict::HandOver(*node);
+    }
+    if !may_lead {
+        return Verdict::Wait("it may not be promoted, and no other standby answers".into());
     }
     if !is_first && own.is_none() {
         return Verdict::Wait("neither it nor any other has data of a standby".into());
@@ -929,6 +934,18 @@ mod tests {
             let verdict = compare_positions(standby(1, 480), &answers, &BTreeSet::new(), false);
             assert!(matches!(verdict, Verdict::HandOver(node) if node == next));
         }
+    }
+
+    #[test]
+    fn holder_with_priority_0_does_not_promote_itself() {
+        let nofailover = DataState {
+            priority: 0,
+            ..standby(1, 500)
+        };
+        let verdict = |answers| compare_positions(nofailover, &answers, &BTreeSet::new(), false);
+        assert!(matches!(verdict(BTreeMap::new()), Verdict::Wait(_)));
+        let other = BTreeMap::from([(NodeId(3), standby(1, 500))]);
+        assert!(matches!(verdict(other), Verdict::HandOver(NodeId(3))));
     }
 
     #[test]
