@@ -24,6 +24,9 @@ pub const FRAME_BYTES_MAX: usize = codec::BYTES_MAX;
 pub(super) const HEADER_LEN: usize = 16;
 /// The mask that inverts the checksum of a marked frame.
 const MARK: u32 = u32::MAX;
+/// The search for intact frames behind damage checksums this many bytes in vain, at most. A false
+/// frame often ends in the zeros that a log allocates ahead, and so has up to 1 MiB.
+const SEARCH_BYTES_MAX: usize = 1 << 30;
 /// The smallest unit that a disk writes.
 const SECTOR_BYTES: usize = 512;
 
@@ -162,26 +165,27 @@ fn has_hole(bytes: &[u8], sector_rest: usize) -> bool {
 /// marked.
 ///
 /// A body of small numbers looks like thousands of frames. So a checksum is computed only where the
-/// number is plausible, and a plausible next number or unwritten space follows. A crafted body can
-/// still hold many such frames, so the work is bounded. When it is used up, the result is a marked
-/// frame, which rules out a torn end.
+/// header is plausible, and a plausible next number or unwritten space follows. A body can still
+/// hold many such frames, so the work is bounded. When it is used up, the result is a marked frame,
+/// which rules out a torn end.
 fn intact_after(
     bytes: &[u8],
     expected: u64,
     sum: Sum,
     is_next: impl Fn(u64, u64) -> bool,
 ) -> impl Iterator<Item = (usize, bool)> {
-    // A record or a step takes at least one byte.
-    let plausible = expected..=expected.saturating_add(bytes.len() as u64);
-    let scans = bytes.len().saturating_mul(4);
-    let mut work = scans.saturating_add(FRAME_BYTES_MAX);
+    let mut work = bytes.len().saturating_add(SEARCH_BYTES_MAX);
     let mut offset = 1;
     core::iter::from_fn(move || {
         while offset < bytes.len().saturating_sub(HEADER_LEN) {
             let at = offset;
             offset += 1;
-            let frame = Frame::read_unverified(&bytes[at..]);
-            let Some(frame) = frame.filter(|it| plausible.contains(&it.number)) else {
+            // A record or a step takes at least one byte.
+            let plausible = expected..=expected.saturating_add(at as u64);
+            // A checksum is 0 as rarely as it fails to detect damage. In a list of small `u64`s,
+            // that field is 0 almost everywhere.
+            let is_plausible = |it: &Frame| it.sum != 0 && plausible.contains(&it.number);
+            let Some(frame) = Frame::read_unverified(&bytes[at..]).filter(is_plausible) else {
                 continue;
             };
             let behind = &bytes[at + frame.len()..];

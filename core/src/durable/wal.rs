@@ -239,23 +239,40 @@ mod tests {
         assert_eq!(scan(&all).unwrap().records.len(), 10);
     }
 
-    /// A part of a snapshot that names the owners of sessions is made of such numbers.
+    /// Ids, amounts and the owners of sessions in a snapshot are such numbers.
     #[test]
     fn torn_record_full_of_small_numbers_is_a_torn_tail() {
-        let numbers = (0..8_000).flat_map(|it: u64| (it % 7 * 142).to_le_bytes());
-        let entry = Entry {
-            term: Term(1),
-            index: LogIndex(1),
-            data: Payload::from(numbers.collect::<Vec<u8>>()),
-            voters: None,
-        };
-        let record = Record::Raft(raft::Record::Append {
-            entries: vec![entry],
-        });
-        let mut bytes = Vec::new();
-        encode(Lsn(1), &record, &mut bytes);
-        bytes.truncate(60_000);
-        assert_eq!(scan(&bytes), first(0, 0));
+        let few = |it: u64| it % 7 * 142;
+        let ids = |it: u64| it * 7919 % 1_000_000;
+        // Like `struct { a: u32, b: u32, id: u64 }`.
+        let rows = |it: u64| ids(it) + ((1 - it % 2) << 32);
+        for (nth, number) in [&few as &dyn Fn(u64) -> u64, &ids, &rows]
+            .iter()
+            .enumerate()
+        {
+            let numbers = (0..8_000).flat_map(|it| number(it).to_le_bytes());
+            let entry = Entry {
+                term: Term(1),
+                index: LogIndex(1),
+                data: Payload::from(numbers.collect::<Vec<u8>>()),
+                voters: None,
+            };
+            let entries = vec![entry];
+            let mut bytes = Vec::new();
+            encode(
+                Lsn(1),
+                &Record::Raft(raft::Record::Append { entries }),
+                &mut bytes,
+            );
+            bytes.truncate(60_000);
+            assert_eq!(scan(&bytes), first(0, 0), "case {nth}");
+            bytes.resize(1 << 20, 0);
+            assert_eq!(
+                scan(&bytes),
+                first(0, 0),
+                "case {nth}, zeros allocated ahead"
+            );
+        }
     }
 
     #[test]
