@@ -227,6 +227,20 @@ fn leave_keeps_the_quorum_if_one_of_five_voters_is_dead_and_a_disk_has_failed() 
 }
 
 #[test]
+fn leave_keeps_the_quorum_if_two_of_five_disks_have_failed_while_idle() {
+    let mut cluster = formed_cluster(5, 5, 1);
+    let leader = cluster.leader().expect("gathered");
+    let [broken, also_broken, leaver] = [0, 1, 2].map(|nth| (leader + nth) % 5 + 1);
+    cluster.run_for(15_000);
+    cluster.hang_disk(broken);
+    cluster.hang_disk(also_broken);
+    cluster.run_for(5_000);
+    cluster.command(leaver, Command::Leave);
+    cluster.run_for(6_000);
+    assert_commits(&mut cluster, leader);
+}
+
+#[test]
 fn only_voter_does_not_leave_while_its_successor_is_down() {
     let mut cluster = formed_cluster(1, 2, 1);
     cluster.kill(2);

@@ -23,9 +23,9 @@
 //! * I5. A change begins only while a majority of the new voters is reachable, unless it is forced.
 //! * I6. A node becomes a voter only when its join or rebuild is durably over. Until then it
 //!   ignores elections and needs a leader to go on, which might not be elected without its vote.
-//! * I7. If the new voters are one or two, or one of them is unreachable, a change begins only when
-//!   a majority of them has stored a recent entry, unless it is forced. Otherwise a disk that
-//!   failed in an idle cluster could end the quorum for good.
+//! * I7. A change begins only when a majority of the new voters has stored a recent entry, unless
+//!   it is forced, or only adds voters and leaves one to spare. Otherwise disks that failed in an
+//!   idle cluster could end the quorum for good.
 //!
 //! An idle learner answers too seldom to be judged by that. So the first attempt to promote it is
 //! refused with `LearnerNotReady`, and the learner gets every heartbeat for a while. When the
@@ -154,8 +154,8 @@ impl Raft {
         }
     }
 
-    /// Whether a majority of the `new` voters keeps up and is connected. Unless they can spare one,
-    /// a majority must also have stored a recent entry (I7), which this appends if there is none.
+    /// Whether a majority of the `new` voters keeps up and is connected. It may also have to store
+    /// a recent entry (I7), which this appends if there is none.
     fn is_new_majority_ready(&mut self, now: Time, new: &Voters) -> bool {
         let RaftState::Leader(state) = &mut self.state else {
             return false;
@@ -169,7 +169,8 @@ impl Raft {
             return false;
         }
         let answers = |node| state.followers.get(&node).is_some_and(is_reachable);
-        if new.now().len() > 2 && new.except(self.me).all(answers) {
+        let only_adds = self.voters.now().is_subset(new.now());
+        if only_adds && new.now().len() > 2 && new.except(self.me).all(answers) {
             return true;
         }
         let (index, until) = state.disk_test;
