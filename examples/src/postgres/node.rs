@@ -812,18 +812,14 @@ impl Node {
 
     /// Pauses the cluster, or ends that.
     pub(crate) async fn pause(&self, pauses: bool) -> Result<(), Failure> {
-        let pause = match (pauses, self.decisions.read(|it| it.pause).await?) {
-            // Also during a pause: a recovery ends only that of the placement.
-            (true, _) => {
-                let pause = self.manager.pause_placement(PAUSE_MAX).await?;
-                Some((pause, SystemTime::now() + PAUSE_MAX))
-            }
-            (false, Some((pause, _))) => {
-                self.manager.resume_placement(pause).await?;
-                None
-            }
-            (false, None) => None,
-        };
+        // A `pause` that has failed may have paused the placement, and a recovery may have ended
+        // that. So both commands replace whatever pause is in force.
+        let lasts = if pauses { PAUSE_MAX } else { Duration::ZERO };
+        let index = self.manager.pause_placement(lasts).await?;
+        if !pauses {
+            self.manager.resume_placement(index).await?;
+        }
+        let pause = pauses.then(|| (index, SystemTime::now() + PAUSE_MAX));
         Ok(self.decisions.apply(Decision::Pause(pause)).await?)
     }
 }
