@@ -116,6 +116,16 @@ pub(crate) enum State {
     Streaming,
 }
 
+/// What a standby remembers between two checks.
+struct Following {
+    /// When it last followed the primary, or there was none to follow.
+    followed: Instant,
+    /// When it last failed to connect to the primary's PostgreSQL.
+    unreachable_at: Option<Instant>,
+    /// The last status of a primary.
+    last: Option<Status>,
+}
+
 /// How much of the data a node has, when it follows nobody.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct DataState {
@@ -442,10 +452,14 @@ impl Node {
     /// Keeps PostgreSQL a standby of the primary. `ended` is the epoch that this node held last.
     async fn follow(&self, mut ended: Option<Epoch>) -> Infallible {
         let mut changes = self.decisions.changes();
-        let mut followed = (Instant::now(), None);
+        let mut following = Following {
+            followed: Instant::now(),
+            unreachable_at: None,
+            last: None,
+        };
         loop {
             self.release_if_revoked(&mut ended).await;
-            if let Err(error) = self.follow_once(&mut followed).await {
+            if let Err(error) = self.follow_once(&mut following).await {
                 log!("{error}");
                 sleep(TICK).await;
             }
@@ -456,8 +470,7 @@ impl Node {
         }
     }
 
-    async fn follow_once(&self, known: &mut (Instant, Option<Status>)) -> Result<(), Failure> {
-        let (followed, last) = known;
+    async fn follow_once(&self, following: &mut Following) -> Result<(), Failure> {
         let decided = self.decided();
         self.server.finish_shutdown(decided.pause.is_some()).await;
         let primary = self.follow_primary().await?;
@@ -467,8 +480,9 @@ impl Node {
         }
         if decided.pause.is_none() {
             self.run_order(&decided, primary.as_ref()).await?;
-            self.bring_up(&decided, primary.as_ref(), followed).await?;
+            self.bring_up(&decided, primary.as_ref(), following).await?;
         }
+        let Following { followed, last, .. } = following;
         if !self.server.runs() {
             *followed = Instant::now();
             self.change(|it| (it.state, it.is_primary) = (State::Stopped, false));
@@ -578,9 +592,9 @@ impl Node {
         &self,
         decided: &Decisions,
         primary: Option<&Status>,
-        followed: &mut Instant,
+        following: &mut Following,
     ) -> Result<(), Failure> {
-        let has_diverged = self.server.runs() && followed.elapsed() > DIVERGENCE_TIMEOUT;
+        let has_diverged = self.server.runs() && following.followed.elapsed() > DIVERGENCE_TIMEOUT;
         if self.server.runs() && !has_diverged {
             return Ok(());
         }
@@ -595,6 +609,12 @@ impl Node {
                 return Ok(());
             };
             if !self.server.can_reach(primary.server).await {
+                following.unreachable_at = Some(Instant::now());
+                return Ok(());
+            }
+            // A standby that could not reach the primary first gets time to follow it again.
+            let is_recent = |at: Instant| at.elapsed() < DIVERGENCE_TIMEOUT;
+            if has_diverged && following.unreachable_at.is_some_and(is_recent) {
                 return Ok(());
             }
             self.change(|it| it.state = State::Creating);
@@ -618,7 +638,7 @@ impl Node {
                 return Ok(());
             }
         }
-        *followed = Instant::now();
+        following.followed = Instant::now();
         Ok(())
     }
 
