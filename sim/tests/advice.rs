@@ -36,6 +36,17 @@ fn isolated_node_is_advised_to_stop_though_nobody_confirms_its_suspicions() {
 }
 
 #[test]
+fn small_minority_stays_stopped_while_it_slowly_notices_its_losses() {
+    let all = advice(&format!(
+        "nodes 15\n{LIGHT}config split_brain keep-majority\n\
+         at 5s partition n13 n14 n15\nend at 70s"
+    ));
+    let mut all = Vec::from_iter(all.into_iter().map(|(node, verdict, _)| (node, verdict)));
+    all.sort_by_key(|(node, _)| *node);
+    assert_eq!(all, [13, 14, 15].map(|node| (node, Verdict::Stop)));
+}
+
+#[test]
 fn short_isolation_brings_no_advice() {
     assert_eq!(advice("nodes 5\nat 10s isolate n5 for 7s\nend at 45s"), []);
 }

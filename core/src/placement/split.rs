@@ -73,7 +73,7 @@ pub struct View {
     pub changed: Time,
     /// Since when some are newly lost, and changes have come less than [`STABLE_AFTER`] apart.
     pub unstable: Time,
-    /// `membership.probe_interval`: the failure detector's verdicts come at this pace.
+    /// The time between two probes: the failure detector's verdicts come at this pace.
     pub probe_interval: Duration,
 }
 
@@ -234,7 +234,10 @@ impl Advisor {
         self.long_lost
             .retain(|it| all.contains(it) && !reachable.contains(it));
         (self.view.members, self.reachable) = (all, reachable);
-        self.view.probe_interval = cluster.membership.probe_interval();
+        // In a small minority most probes fail, which slows them down (Lifeguard). Ten at that pace
+        // must pass before a stop ends. The first stop must not wait for them.
+        let slowdown = 1 + cluster.membership.health() * u32::from(self.is_stopped);
+        self.view.probe_interval = cluster.membership.probe_interval() * slowdown;
         if has_changed {
             // While this side wins by count, a member that this boot has never met is no new loss.
             if wins_by_count(&self.view, &self.reachable, self.strategy) {
