@@ -193,7 +193,12 @@ impl Draft {
                             `transactions` or `sessions`";
                 return Err(place.problem(what));
             }
-            "mutant" => self.plan.mutant = Some(values::name(&mut clause, "a bug's name", 80)?),
+            "mutant" => {
+                let name = values::name(&mut clause, "a bug's name", 80)?;
+                // Older files have its former name.
+                let name = name.replace("raises-level-unasked", "applies-unknown-level");
+                self.plan.mutant = Some(name);
+            }
             "attack" if clause.eat("every") => {
                 let every = self.span(&mut clause)?;
                 self.plan.attack_interval = Some(every.max(SERVICE_INTERVAL_MIN));

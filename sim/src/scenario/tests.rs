@@ -639,6 +639,12 @@ fn lone_node_may_keep_the_state_of_an_invented_member_for_long() {
 }
 
 #[test]
+fn renamed_mutant_is_known_by_its_former_name() {
+    let plan = Plan::from_text("t", "mutant raises-level-unasked").unwrap();
+    assert_eq!(plan.mutant.as_deref(), Some("applies-unknown-level"));
+}
+
+#[test]
 fn plan_built_in_code_round_trips_through_its_text() {
     let mut plan = Plan::quiet("q", 1, 3);
     plan.schedule(
