@@ -158,6 +158,20 @@ impl<'a> Cluster<'a> {
     }
 }
 
+/// The part of the view that Raft reads. [`Cluster`] itself borrows Raft.
+pub(crate) struct RaftMembers<'a> {
+    pub(crate) membership: &'a Membership,
+    pub(crate) state: &'a State,
+}
+
+impl raft::Members for RaftMembers<'_> {
+    fn should_not_lead(&self, node: NodeId) -> bool {
+        self.membership.member(node).is_some_and(|it| {
+            it.is_witness || it.state.is_live() && self.state.placement().is_draining(it.peer())
+        })
+    }
+}
+
 #[cfg(test)]
 pub(crate) mod testing {
     use super::*;

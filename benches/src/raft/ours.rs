@@ -1,6 +1,6 @@
 //! Our Raft machine. Writes are durable immediately, so promises are sent without waiting.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use quorate_core::id::{LogIndex, NodeId};
 use quorate_core::payload::Payload;
@@ -49,12 +49,12 @@ fn config(setup: &Setup) -> Config {
 
 impl Ours {
     fn step(&mut self, now: Time, input: Input) {
-        self.raft.step(now, input, &mut self.out);
+        self.raft.step(now, input, &BTreeSet::new(), &mut self.out);
         self.handle_outputs();
         while let Some(message) = self.to_self.pop_front() {
             let from = self.me;
             let input = Input::Received { from, message };
-            self.raft.step(now, input, &mut self.out);
+            self.raft.step(now, input, &BTreeSet::new(), &mut self.out);
             self.handle_outputs();
         }
     }

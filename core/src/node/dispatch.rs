@@ -11,6 +11,7 @@ use core::time::Duration;
 
 use super::{Action, Answer, Leave, Node, Refusal, links, log};
 use crate::balance::OFFER_KEY;
+use crate::cluster::RaftMembers;
 use crate::control;
 use crate::durable::Record;
 use crate::gossip::{Gossip, RESERVED_PREFIX, StateEvent};
@@ -208,7 +209,9 @@ impl Node {
             self.placement.on_leader_contact(at);
         }
         let mut out = core::mem::take(&mut self.buffers.raft);
-        self.raft.step(self.now, input, &mut out);
+        let (membership, state) = (&self.membership, self.control.state());
+        let members = RaftMembers { membership, state };
+        self.raft.step(self.now, input, &members, &mut out);
         let earlier = next.len();
         for output in out.drain(..) {
             let is_next = next.len() == earlier && self.halted.is_none();
@@ -362,13 +365,10 @@ impl Node {
         let node = event.peer().node;
         let has_died = matches!(event, MemberEvent::Died { .. });
         let is_gone = has_died || matches!(event, MemberEvent::Left { .. });
-        // Raft and `links` cannot read `Cluster`, so they get the changes as inputs.
         if let MemberEvent::Joined(Member { address, .. }) | MemberEvent::Moved { address, .. } =
             event
         {
-            let is_witness = self.membership.member(node).is_some_and(|it| it.is_witness);
             next.push(Work::Links(links::Input::Known { node, address }));
-            next.push(Work::Raft(raft::Input::Witness { node, is_witness }));
         }
         if let MemberEvent::Joined(_) = event {
             // The death of an earlier boot ended replication; its connection may already be the
@@ -498,8 +498,8 @@ impl Node {
             }
             placement::Output::Avoid { peer, is_draining } => {
                 let node = peer.node;
-                if node != self.me.node || peer == self.me {
-                    next.push(Work::Raft(raft::Input::Draining { node, is_draining }));
+                if peer == self.me {
+                    next.push(Work::Raft(raft::Input::Draining(is_draining)));
                 }
                 next.extend(is_draining.then_some(Work::Health(health::Input::Draining(node))));
                 next.push(Work::Balance(balance::Input::Node(node)));

@@ -38,7 +38,7 @@ mod log;
 mod machines;
 mod view;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -807,10 +807,8 @@ fn begin_raft(me: Peer, config: &Config, durable: raft::Recovered, seed: &Seed, 
     raft.set_read_wait_max(config.control.proposal_timeout);
     raft.rebuild_by_itself(config.rebuild);
     if config.witness {
-        let (node, is_witness) = (me.node, true);
-        let witness = raft::Input::Witness { node, is_witness };
         // It only waits longer from now on.
-        raft.step(now, witness, &mut Vec::new());
+        raft.step(now, raft::Input::Witness, &BTreeSet::new(), &mut Vec::new());
     }
     raft
 }

@@ -386,7 +386,7 @@ impl Placer {
         let placement = cluster.state.placement();
         let turn = placement.running_restart().and_then(|plan| plan.current);
         let draining = placement.draining_boots().chain(turn);
-        // The log also names boots that have ended, and Raft does not tell boots apart.
+        // The log also names boots that have ended.
         let is_live = |peer: &Peer| *peer == cluster.me || cluster.is_live(*peer);
         let avoided: BTreeSet<Peer> = draining.filter(is_live).collect();
         for &peer in avoided.symmetric_difference(&self.avoided) {

@@ -35,7 +35,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::progress::Progress;
-use super::{Cause, Message, Notice, Output, Raft, RaftState, Rejection, TimeoutNow};
+use super::{Cause, Members, Message, Notice, Output, Raft, RaftState, Rejection, TimeoutNow};
 use crate::id::{LogIndex, NodeId};
 use crate::payload::Payload;
 use crate::settings::FORWARD_INTERVAL_MAX;
@@ -237,7 +237,7 @@ impl Raft {
 
     /// After a commit: ends a change whose joint state is committed; a leader that is no longer a
     /// voter steps down.
-    pub(super) fn conclude_change(&mut self, now: Time) {
+    pub(super) fn conclude_change(&mut self, now: Time, members: &impl Members) {
         let (index, _) = self.log.voters_at_end();
         if index > self.commit || !self.is_leader() {
             return;
@@ -248,16 +248,17 @@ impl Raft {
             self.append_own(now, data.unwrap_or_default(), Some(settled));
             self.stream_to_all();
         } else if !self.voters.contains(self.me) && index > LogIndex(0) {
-            self.step_down_as_removed(now);
+            self.step_down_as_removed(now, members);
         }
     }
 
-    fn step_down_as_removed(&mut self, now: Time) {
+    fn step_down_as_removed(&mut self, now: Time, members: &impl Members) {
         let RaftState::Leader(state) = &self.state else {
             return;
         };
         let last = self.log.last_index();
-        let is_ready = |node, it: &Progress| self.may_take_over(node) && it.matched == last;
+        let is_ready =
+            |node, it: &Progress| self.may_take_over(node, members) && it.matched == last;
         let target = state.followers.iter().find(|(to, it)| is_ready(*to, it));
         let target = target.map(|(to, _)| to);
         self.note(Notice::Removed { term: self.term });

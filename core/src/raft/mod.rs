@@ -84,6 +84,7 @@ use snapshot::Compaction;
 pub use snapshot::{Assembly, SNAPSHOT_BYTES_MAX, Snapshot, SnapshotMeta, SnapshotPart};
 pub(crate) use storage::RECORD_BYTES;
 pub use storage::{Record, Recovered};
+pub use transfer::Members;
 use transfer::Transfer;
 
 use crate::id::{LogIndex, NodeId, Term, Ticket};
@@ -240,25 +241,14 @@ pub enum Input {
     DiskStalled,
     /// A sync of the own disk has taken this long, so an election needs more time.
     SlowSync(Duration),
-    /// A node, perhaps this one, is a witness or is none: it votes without holding data of the
-    /// application, so it should not lead.
-    Witness {
-        /// The member that this is known of.
-        node: NodeId,
-        /// Whether it is one.
-        is_witness: bool,
-    },
+    /// This node is a witness: it votes without holding data of the application, so it should not
+    /// lead.
+    Witness,
     /// Whether this node is to leave the cluster: it votes until its vote is handed over, and
     /// should not lead.
     Leaving(bool),
-    /// A node, perhaps this one, drains before it is stopped: it keeps its vote, and should not
-    /// lead.
-    Draining {
-        /// The member that this is known of.
-        node: NodeId,
-        /// False when it goes on after all, or has restarted.
-        is_draining: bool,
-    },
+    /// Whether this node drains before it is stopped: it keeps its vote, and should not lead.
+    Draining(bool),
     /// This entry of the log has demoted the node, as [`Output::DemotionNeeded`] asked.
     Demoted {
         /// The index of that entry.
@@ -455,12 +445,11 @@ pub struct Raft {
     reachable: IdSet<NodeId>,
     /// Other known nodes: the leader connects to them one by one.
     unconnected: IdSet<NodeId>,
-    /// Who is known to be a witness, this node among them if it is one.
-    witnesses: BTreeSet<NodeId>,
+    /// Two reasons why this node should not lead. [`Members`] knows those of the others.
+    is_witness: bool,
+    is_draining: bool,
     /// Whether this node is to leave the cluster; as leader, also which followers are.
     leaving: BTreeSet<NodeId>,
-    /// The nodes that are to be stopped, and lead only where nobody else can.
-    draining: BTreeSet<NodeId>,
     /// What the last [`Output::Changed`] reported.
     announced: SoftState,
     /// Set while this node may have lost its votes and entries with its disk. It does not vote
@@ -564,9 +553,9 @@ impl Raft {
             jitter: Jitter::default(),
             reachable: IdSet::default(),
             unconnected: IdSet::default(),
-            witnesses: BTreeSet::new(),
+            is_witness: false,
+            is_draining: false,
             leaving: BTreeSet::new(),
-            draining: BTreeSet::new(),
             announced,
             rebuild,
             bootstrap: recovered.is_new.then(Bootstrap::default),
@@ -590,11 +579,11 @@ impl Raft {
     }
 
     /// Handles one input and appends the outputs.
-    pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+    pub fn step(&mut self, now: Time, input: Input, members: &impl Members, out: &mut Vec<Output>) {
         mem::swap(&mut self.out, out);
         match input {
-            Input::Tick => self.on_tick(now),
-            Input::Received { from, message } => self.on_message(now, from, message),
+            Input::Tick => self.on_tick(now, members),
+            Input::Received { from, message } => self.on_message(now, from, message, members),
             Input::SendCommit { to } => self.on_send_commit(to),
             Input::TakeSnapshot => self.on_take_snapshot(),
             Input::Compact { index, state } => self.on_compact(index, state),
@@ -609,13 +598,13 @@ impl Raft {
             Input::Change { change, data } => self.on_change(now, &change, data, false),
             Input::ForceChange { change, data } => self.on_change(now, &change, data, true),
             Input::Read { ticket } => self.on_read(now, ticket),
-            Input::Transfer { to } => self.on_transfer(now, to),
-            Input::DiskStalled => self.on_disk_stalled(now),
+            Input::Transfer { to } => self.on_transfer(now, to, members),
+            Input::DiskStalled => self.on_disk_stalled(now, members),
             Input::SlowSync(took) => self.jitter.on_slow_sync(now, took),
-            Input::Witness { node, is_witness } => self.on_witness(now, node, is_witness),
+            Input::Witness => self.on_witness(now),
             Input::Demoted { at } => self.on_demoted(at),
             Input::Leaving(is_leaving) => self.on_leaving(now, is_leaving),
-            Input::Draining { node, is_draining } => self.on_draining(now, node, is_draining),
+            Input::Draining(is_draining) => self.on_draining(now, is_draining),
             Input::Introduced { by } => self.on_introduced(by),
             Input::RejectedBy { node } => self.on_rejected_by(node),
             Input::RemovalReported { by } => self.on_removal_reported(by),
@@ -802,7 +791,7 @@ impl Raft {
         self.random = random;
     }
 
-    fn on_tick(&mut self, now: Time) {
+    fn on_tick(&mut self, now: Time, members: &impl Members) {
         if let Some(due) = self.deadline() {
             self.jitter.on_delay(now, now.since(due.at));
         }
@@ -811,10 +800,10 @@ impl Raft {
             self.on_election_timeout(now);
         }
         self.expire_pending_reads(now);
-        self.on_leader_tick(now);
+        self.on_leader_tick(now, members);
     }
 
-    fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
+    fn on_message(&mut self, now: Time, from: NodeId, message: Message, members: &impl Members) {
         if self.is_leap(&message) {
             return self.fault(from, PeerFault::TermLeap);
         }
@@ -827,7 +816,7 @@ impl Raft {
             Message::Vote(ask) => self.on_vote(now, from, ask),
             Message::VoteReply(reply) => self.on_vote_reply(now, from, reply),
             Message::Append(append) => self.on_append(now, from, append),
-            Message::AppendReply(reply) => self.on_append_reply(now, from, reply),
+            Message::AppendReply(reply) => self.on_append_reply(now, from, reply, members),
             Message::Heartbeat(heartbeat) => self.on_heartbeat(now, from, &heartbeat),
             Message::TimeoutNow(call) => self.on_timeout_now(now, from, call),
             Message::InstallSnapshot(install) => self.on_install_snapshot(now, from, *install),

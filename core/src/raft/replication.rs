@@ -42,8 +42,8 @@ use super::progress::Progress;
 use super::reads::{Lease, Read, withholds_votes_ms};
 use super::transfer::Transfer;
 use super::{
-    Append, AppendOutcome, AppendReply, Cause, Config, Entry, Heartbeat, InstallSnapshot, Message,
-    Output, PeerFault, Raft, RaftState, Record, Rejection, Role, Snapshot, SnapshotPart,
+    Append, AppendOutcome, AppendReply, Cause, Config, Entry, Heartbeat, InstallSnapshot, Members,
+    Message, Output, PeerFault, Raft, RaftState, Record, Rejection, Role, Snapshot, SnapshotPart,
     Unconfirmed,
 };
 use crate::id::{LogIndex, NodeId, Term};
@@ -341,7 +341,7 @@ impl Raft {
         self.for_each_follower(|context, to, progress| context.send(to, progress, true));
     }
 
-    pub(super) fn on_leader_tick(&mut self, now: Time) {
+    pub(super) fn on_leader_tick(&mut self, now: Time, members: &impl Members) {
         self.check_quorum(now);
         self.check_transfer(now);
         let commit = self.has_committed_in_term().then_some(self.commit);
@@ -374,7 +374,7 @@ impl Raft {
             if let Some(node) = first {
                 self.on_peer_up(node);
             }
-            self.transfer_if_should_not_lead(now);
+            self.transfer_if_should_not_lead(now, members);
         } else if state.read_check.fire(now) {
             self.send_to_voters();
         }
@@ -424,7 +424,13 @@ impl Raft {
         });
     }
 
-    pub(super) fn on_append_reply(&mut self, now: Time, from: NodeId, reply: AppendReply) {
+    pub(super) fn on_append_reply(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        reply: AppendReply,
+        members: &impl Members,
+    ) {
         if reply.term > self.term {
             return self.on_later_term(now, from, reply.term);
         }
@@ -438,7 +444,7 @@ impl Raft {
             if let AppendOutcome::Matched { index } = reply.outcome {
                 state.matched = state.matched.max(index.min(self.log.last_index()));
             }
-            return self.advance_commit(now);
+            return self.advance_commit(now, members);
         }
         let Some(progress) = state.followers.get_mut(&from) else {
             return;
@@ -485,7 +491,7 @@ impl Raft {
         self.on_follower_leaving(from, reply.is_leaving);
         self.answer_reads();
         if matches!(reply.outcome, AppendOutcome::Matched { .. }) {
-            self.on_matched(now, from);
+            self.on_matched(now, from, members);
         } else if needs_probe && let Some((progress, mut context)) = self.follower(from) {
             context.send(from, progress, true);
         }
@@ -556,8 +562,8 @@ impl Raft {
         self.promise(self.me, message);
     }
 
-    fn on_matched(&mut self, now: Time, from: NodeId) {
-        self.advance_commit(now);
+    fn on_matched(&mut self, now: Time, from: NodeId, members: &impl Members) {
+        self.advance_commit(now, members);
         if let Some((progress, mut context)) = self.follower(from) {
             context.stream(from, progress);
             // Its host may wait for this entry, and the next heartbeat can be 50 ms away.
@@ -569,7 +575,7 @@ impl Raft {
     }
 
     /// Commits what a majority holds durably, once the last of it is of this term (I5).
-    fn advance_commit(&mut self, now: Time) {
+    fn advance_commit(&mut self, now: Time, members: &impl Members) {
         let RaftState::Leader(state) = &mut self.state else {
             return;
         };
@@ -595,7 +601,7 @@ impl Raft {
         }
         self.commit_up_to(held);
         // TimeoutNow must leave before the commit index: followers hang up on a removed leader.
-        self.conclude_change(now);
+        self.conclude_change(now, members);
         self.stream_to_all();
         self.announce_commit();
         self.confirm_waiting_reads();

@@ -78,8 +78,8 @@ impl Transfer {
 }
 
 impl Raft {
-    pub(super) fn on_transfer(&mut self, now: Time, to: Option<NodeId>) {
-        match self.choose_transfer_target(now, to) {
+    pub(super) fn on_transfer(&mut self, now: Time, to: Option<NodeId>, members: &impl Members) {
+        match self.choose_transfer_target(now, to, members) {
             Ok(target) => self.begin_transfer(now, target, TransferCause::Asked),
             Err(refused) => self.out.push(Output::Transferred(Err(refused))),
         }
@@ -87,15 +87,15 @@ impl Raft {
 
     /// Nothing that waits for the disk makes progress, so another voter should lead. Without a
     /// target, or without one that would do better, this node goes on leading.
-    pub(super) fn on_disk_stalled(&mut self, now: Time) {
+    pub(super) fn on_disk_stalled(&mut self, now: Time, members: &impl Members) {
         if let RaftState::Leader(state) = &mut self.state
             && let Some(transfer) = &mut state.transfer
         {
             // If the transfer under way fails, this node must step down.
             transfer.why = TransferCause::DiskStalled;
         } else if self.has_live_majority_of_others()
-            && !self.are_all_disks_slow(now)
-            && let Ok(target) = self.choose_transfer_target(now, None)
+            && !self.are_all_disks_slow(now, members)
+            && let Ok(target) = self.choose_transfer_target(now, None, members)
         {
             self.begin_transfer(now, target, TransferCause::DiskStalled);
         }
@@ -115,7 +115,7 @@ impl Raft {
     /// successor would only pass leadership on. If they stay silent the quorum check ends this
     /// leadership, and a stall that lasts is reported again. Until then, a recent slow sync of a
     /// voter counts, too: it may just have finished one.
-    fn are_all_disks_slow(&self, now: Time) -> bool {
+    fn are_all_disks_slow(&self, now: Time, members: &impl Members) -> bool {
         let RaftState::Leader(state) = &self.state else {
             return false;
         };
@@ -126,7 +126,7 @@ impl Raft {
         };
         let mut followers = state.followers.iter();
         state.matched < self.log.last_index()
-            && followers.all(|(node, it)| !self.may_take_over(node) || is_slow(it))
+            && followers.all(|(node, it)| !self.may_take_over(node, members) || is_slow(it))
     }
 
     /// The leader transfers leadership to this node.
@@ -135,7 +135,7 @@ impl Raft {
         let is_due = call.term == self.term
             && self.leader == Some(from)
             && from != self.me
-            && !self.should_not_lead(self.me);
+            && !self.should_not_lead();
         if is_due && matches!(self.state, RaftState::Follower) && self.term.0 < u64::MAX {
             self.stats.elections_by_transfer += 1;
             self.become_candidate(now, Cause::LeadershipTransferred, true);
@@ -201,6 +201,7 @@ impl Raft {
         &self,
         now: Time,
         to: Option<NodeId>,
+        members: &impl Members,
     ) -> Result<NodeId, TransferRefused> {
         let RaftState::Leader(state) = &self.state else {
             let leader = self.leader;
@@ -215,13 +216,13 @@ impl Raft {
                 true => Err(TransferRefused::Learner),
                 false => Err(TransferRefused::Unknown),
             },
-            Some(to) if self.should_not_lead(to) => Err(TransferRefused::Witness),
+            Some(to) if !self.may_take_over(to, members) => Err(TransferRefused::Witness),
             Some(to) => Ok(to),
             None => {
                 let timeout = self.config.election_timeout_max;
                 let followers = state.followers.iter();
                 let candidates = followers.filter(|(node, it)| {
-                    self.may_take_over(*node) && it.is_reachable(now, timeout)
+                    self.may_take_over(*node, members) && it.is_reachable(now, timeout)
                 });
                 let best = candidates.max_by_key(|(node, it)| {
                     let recency = (it.matched >= self.commit, state.keeps_pace(it, self.commit));
@@ -253,6 +254,20 @@ impl Raft {
     }
 }
 
+/// What Raft reads of the other members when it chooses a transfer target. It is a hint: no vote
+/// and no commit depends on it.
+pub trait Members {
+    /// Whether a node is a witness, or drains.
+    fn should_not_lead(&self, node: NodeId) -> bool;
+}
+
+/// The nodes that should not lead, for a Raft that runs without a node around it.
+impl Members for BTreeSet<NodeId> {
+    fn should_not_lead(&self, node: NodeId) -> bool {
+        self.contains(&node)
+    }
+}
+
 /// A witness lets this many of the longest election timeouts pass beyond its own before it
 /// campaigns. Fewer would let it win where another only needs a second attempt; each more lengthens
 /// the outage in which nobody else can.
@@ -277,22 +292,21 @@ pub(super) const LAST_RESORT: u32 = 4;
 /// its next heartbeat n1 transfers leadership to n2. If n2 is to leave as well, n1 transfers to n3.
 /// If n3 is down, n1 leads on, and puts learners in the place of both.
 impl Raft {
-    /// Records whether a node, perhaps this one, is a witness.
-    pub(super) fn on_witness(&mut self, now: Time, node: NodeId, is_witness: bool) {
-        mark(&mut self.witnesses, node, is_witness);
-        self.restart_election_timer(now, node);
+    pub(super) fn on_witness(&mut self, now: Time) {
+        self.is_witness = true;
+        self.restart_election_timer(now);
     }
 
     /// This node is to leave, or stays after all.
     pub(super) fn on_leaving(&mut self, now: Time, is_leaving: bool) {
         mark(&mut self.leaving, self.me, is_leaving);
-        self.restart_election_timer(now, self.me);
+        self.restart_election_timer(now);
     }
 
-    /// A node, perhaps this one, is to be stopped, or goes on after all.
-    pub(super) fn on_draining(&mut self, now: Time, node: NodeId, is_draining: bool) {
-        mark(&mut self.draining, node, is_draining);
-        self.restart_election_timer(now, node);
+    /// This node is to be stopped, or goes on after all.
+    pub(super) fn on_draining(&mut self, now: Time, is_draining: bool) {
+        self.is_draining = is_draining;
+        self.restart_election_timer(now);
     }
 
     /// A follower's answer says whether it is to leave.
@@ -303,40 +317,39 @@ impl Raft {
     }
 
     /// How long this node waits before it campaigns has changed.
-    fn restart_election_timer(&mut self, now: Time, node: NodeId) {
-        let waits = matches!(self.state, RaftState::Follower);
-        if node == self.me && waits && !self.voters.is_only(self.me) {
+    fn restart_election_timer(&mut self, now: Time) {
+        if matches!(self.state, RaftState::Follower) && !self.voters.is_only(self.me) {
             self.arm_election(now);
         }
     }
 
-    /// Whether a node should lead only where nobody else can.
-    fn should_not_lead(&self, node: NodeId) -> bool {
-        self.draining.contains(&node)
-            || self.witnesses.contains(&node)
-            || self.leaving.contains(&node)
+    /// Whether this node should lead only where nobody else can.
+    fn should_not_lead(&self) -> bool {
+        self.is_witness || self.is_draining || self.leaving.contains(&self.me)
     }
 
-    /// Whether a node may be a transfer target (W3).
-    pub(super) fn may_take_over(&self, node: NodeId) -> bool {
-        self.voters.contains(node) && !self.should_not_lead(node)
+    /// Whether another node may be a transfer target (W3).
+    pub(super) fn may_take_over(&self, node: NodeId, members: &impl Members) -> bool {
+        self.voters.contains(node)
+            && !self.leaving.contains(&node)
+            && !members.should_not_lead(node)
     }
 
     /// How much longer than others this node waits before it campaigns (W1).
     pub(super) fn election_delay(&self) -> Duration {
         let delay = self.config.election_priority_delay;
-        match self.should_not_lead(self.me) {
+        match self.should_not_lead() {
             true => delay + self.config.election_timeout_max * LAST_RESORT,
             false => delay,
         }
     }
 
     /// Transfers leadership if this node should not lead (W2).
-    pub(super) fn transfer_if_should_not_lead(&mut self, now: Time) {
-        if !self.should_not_lead(self.me) {
+    pub(super) fn transfer_if_should_not_lead(&mut self, now: Time, members: &impl Members) {
+        if !self.should_not_lead() {
             return;
         }
-        let target = self.choose_transfer_target(now, None);
+        let target = self.choose_transfer_target(now, None, members);
         let (RaftState::Leader(state), Ok(target)) = (&self.state, target) else {
             return;
         };
@@ -346,7 +359,7 @@ impl Raft {
         if now < state.transfer_after || !self.has_committed_in_term() || !keeps_pace {
             return;
         }
-        let why = match self.witnesses.contains(&self.me) {
+        let why = match self.is_witness {
             true => TransferCause::Witness,
             false if self.leaving.contains(&self.me) => TransferCause::Leaving,
             false => TransferCause::Draining,

@@ -212,7 +212,7 @@ impl Machine {
             match work {
                 Work::Raft(now, input) => {
                     let mut out = Vec::new();
-                    self.raft.step(now, input, &mut out);
+                    self.raft.step(now, input, &BTreeSet::new(), &mut out);
                     for output in out {
                         self.on_output(me, output, &mut next);
                     }

@@ -58,6 +58,8 @@ pub(super) struct Cluster {
     config: Config,
     pub(super) nodes: BTreeMap<NodeId, Slot>,
     pub(super) cuts: BTreeSet<(NodeId, NodeId)>,
+    /// The nodes that all others know to be witnesses.
+    pub(super) witnesses: BTreeSet<NodeId>,
     pub(super) latency: (Duration, Duration),
     pub(super) loss: u16,
     pub(super) duplication: u16,
@@ -127,6 +129,7 @@ impl Cluster {
             config: config(),
             nodes: BTreeMap::new(),
             cuts: BTreeSet::new(),
+            witnesses: BTreeSet::new(),
             latency: (MS, MS),
             loss: 0,
             duplication: 0,
@@ -275,12 +278,12 @@ impl Cluster {
     pub(super) fn step(&mut self, node: NodeId, input: Input) {
         let now = self.now;
         let mut out = Vec::new();
-        let Some(raft) = self.slot(node).raft.as_mut() else {
+        let Some(raft) = self.nodes.get_mut(&node).unwrap().raft.as_mut() else {
             return;
         };
         let (commit, term) = (raft.commit(), raft.soft_state().term);
         let is_tick = input == Input::Tick;
-        raft.step(now, input, &mut out);
+        raft.step(now, input, &self.witnesses, &mut out);
         assert!(raft.commit() >= commit && raft.commit() <= raft.last_index());
         assert!(raft.soft_state().term >= term);
         let (role, is_voter) = (raft.soft_state().role, raft.voters().contains(node));

@@ -62,19 +62,13 @@ pub(super) fn machine(me: u64, recovered: Recovered) -> Raft {
 }
 
 pub(super) fn receive(raft: &mut Raft, at: u64, from: u64, message: Message) -> Vec<Output> {
-    let mut out = Vec::new();
     let from = n(from);
-    raft.step(
-        Time::from_millis(at),
-        Input::Received { from, message },
-        &mut out,
-    );
-    out
+    do_step(raft, at, Input::Received { from, message })
 }
 
 pub(super) fn do_step(raft: &mut Raft, at: u64, input: Input) -> Vec<Output> {
     let mut out = Vec::new();
-    raft.step(Time::from_millis(at), input, &mut out);
+    raft.step(Time::from_millis(at), input, &BTreeSet::new(), &mut out);
     out
 }
 
@@ -175,7 +169,7 @@ pub(super) fn faulty(from: u64, fault: PeerFault) -> Vec<Output> {
 pub(super) fn fire_next(raft: &mut Raft) -> Vec<Output> {
     let mut out = Vec::new();
     let due = raft.deadline().expect("a timer is armed");
-    raft.step(due.at, Input::Tick, &mut out);
+    raft.step(due.at, Input::Tick, &BTreeSet::new(), &mut out);
     out
 }
 

@@ -13,8 +13,7 @@ fn leave(cluster: &mut Cluster, node: NodeId) {
 }
 
 fn drain(cluster: &mut Cluster, node: NodeId) {
-    let is_draining = true;
-    cluster.step(node, Input::Draining { node, is_draining });
+    cluster.step(node, Input::Draining(true));
 }
 
 #[test]
@@ -111,8 +110,7 @@ fn draining_leader_transfers_to_a_voter_that_is_always_behind_steady_writes() {
         unreachable!()
     };
     cluster.nodes.get_mut(&slow).unwrap().disk = Disk::After(20 * MS);
-    let is_witness = true;
-    cluster.step(leader, Input::Witness { node, is_witness });
+    cluster.witnesses.insert(node);
     for number in 0..200 {
         if number == 100 {
             drain(&mut cluster, leader);

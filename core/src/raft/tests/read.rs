@@ -82,7 +82,7 @@ fn answer_to_an_earlier_message_confirms_no_read() {
     let mut raft = leading();
     let heartbeat = raft.deadline().unwrap().at;
     let mut out = Vec::new();
-    raft.step(heartbeat, Input::Tick, &mut out);
+    raft.step(heartbeat, Input::Tick, &BTreeSet::new(), &mut out);
     let round_in = |out: &[Output]| rounds_to(out, n(2)).max();
     let before = round_in(&out).unwrap();
     receive(&mut raft, 1060, 2, append_reply(1, before, matched(1)));

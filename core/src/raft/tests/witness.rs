@@ -9,21 +9,9 @@ use super::replication::{has_cause, others};
 /// Three voters, of which the third is a witness, as everyone knows.
 fn with_witness(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(3, 0, seed);
-    announce_witness(&mut cluster);
+    cluster.witnesses.insert(n(3));
+    cluster.step(n(3), Input::Witness);
     cluster
-}
-
-fn announce_witness(cluster: &mut Cluster) {
-    for node in cluster.names() {
-        if cluster.is_up(node) {
-            let (of, is_witness) = (n(3), true);
-            let input = Input::Witness {
-                node: of,
-                is_witness,
-            };
-            cluster.step(node, input);
-        }
-    }
 }
 
 #[test]
@@ -113,8 +101,7 @@ fn witness_is_never_a_transfer_target() {
 #[test]
 fn witness_ignores_timeout_now() {
     let mut cluster = Cluster::new(3, 0, 54);
-    let (node, is_witness) = (n(3), true);
-    cluster.step(n(3), Input::Witness { node, is_witness });
+    cluster.step(n(3), Input::Witness);
     let leader = cluster.elect();
     assert_ne!(leader, n(3));
     cluster.step(leader, Input::Transfer { to: Some(n(3)) });
