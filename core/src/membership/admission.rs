@@ -6,22 +6,30 @@
 //! it. I2 nobody connects to it. I3 an incompatible boot is marked as left, too; the next one may
 //! be of another build.
 
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::message::{Message, State, Update};
 use super::{Membership, Output};
-use crate::id::NodeId;
+use crate::id::{LogIndex, NodeId};
 use crate::level::{Incompatible, Level};
 use crate::time::Time;
 
 impl Membership {
-    /// The control log has changed the set of removed nodes.
-    pub(super) fn on_removed(&mut self, now: Time, mut removed: BTreeSet<NodeId>) {
-        // The removal of this node itself is handled by its host.
-        removed.remove(&self.me.node);
-        let new: Vec<NodeId> = removed.difference(&self.removed).copied().collect();
+    /// The removed nodes that this node rejects. It may be among them itself.
+    pub(crate) fn removed(&self) -> &BTreeMap<NodeId, LogIndex> {
+        &self.removed
+    }
+
+    /// The removal of this node itself is left to its host.
+    fn is_removed(&self, node: NodeId) -> bool {
+        node != self.me.node && self.removed.contains_key(&node)
+    }
+
+    pub(super) fn on_removed(&mut self, now: Time, removed: BTreeMap<NodeId, LogIndex>) {
+        let is_new = |it: &NodeId| *it != self.me.node && !self.removed.contains_key(it);
+        let new: Vec<NodeId> = removed.keys().copied().filter(is_new).collect();
         self.removed = removed;
         for node in new {
             self.rejoin.forget_seeds_of(node);
@@ -45,7 +53,7 @@ impl Membership {
     /// Whether an update about a node must be ignored (I1, I3).
     pub(super) fn is_excluded(&self, update: &Update) -> bool {
         let is_incompatible = || !update.levels.contains(self.level);
-        update.state != State::Left && (self.removed.contains(&update.node) || is_incompatible())
+        update.state != State::Left && (self.is_removed(update.node) || is_incompatible())
     }
 
     /// Why the sender is incompatible, if it is.

@@ -68,7 +68,7 @@ use suspicion::Suspicions;
 use sync::Comparison;
 use table::Table;
 
-use crate::id::{Incarnation, NodeId, Peer, Zone};
+use crate::id::{Incarnation, LogIndex, NodeId, Peer, Zone};
 use crate::level::{Incompatible, Level, LevelRange};
 use crate::metric::metrics;
 use crate::retransmit::RetransmitQueue;
@@ -236,8 +236,8 @@ pub enum Input {
         /// The member to ping.
         node: NodeId,
     },
-    /// The nodes that the control log has removed: none of them may be a member.
-    Removed(BTreeSet<NodeId>),
+    /// The removed nodes to reject, each with the entry of the control log that removed it.
+    Removed(BTreeMap<NodeId, LogIndex>),
     /// The feature level in force: nobody is a member whose build does not know it.
     Level(Level),
     /// The death that began flap damping was not this node's fault: refute it now.
@@ -378,8 +378,8 @@ pub struct Membership {
     later_boot_reports: BTreeMap<NodeId, Time>,
     /// Until then, this node believes no large leap of an incarnation.
     leap_allowed_at: Time,
-    /// The nodes that the control log has removed.
-    removed: BTreeSet<NodeId>,
+    /// The last [`Input::Removed`].
+    removed: BTreeMap<NodeId, LogIndex>,
     /// The feature level in force.
     level: Level,
     /// Why members reject this node; `None` once one accepts its messages.
@@ -427,7 +427,7 @@ impl Membership {
             hearsay: Hearsay::default(),
             later_boot_reports: BTreeMap::new(),
             leap_allowed_at: Time::ZERO,
-            removed: BTreeSet::new(),
+            removed: BTreeMap::new(),
             level: Level::FIRST,
             rejected: None,
             views: Views::default(),

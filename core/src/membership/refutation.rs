@@ -61,7 +61,7 @@ impl Membership {
         self.later_boot_reports.insert(from, now);
         self.later_boot_reports.retain(|sender, at| {
             let is_live = self.table.state(*sender).is_none_or(State::is_live);
-            is_live && !self.removed.contains(sender) && now.since(*at) < span
+            is_live && !self.removed.contains_key(sender) && now.since(*at) < span
         });
         let needed = (self.table.live().len() / 2 + 1).min(LATER_BOOT_REPORTS_MAX);
         let is_confirmed = self.later_boot_reports.len() >= needed;

@@ -43,12 +43,11 @@ use crate::wire::Message;
 /// Nodes that are being added at a time.
 const ADDING_MAX: usize = 64;
 
-/// The nodes being added, and the rejected ones.
+/// The nodes being added, and the removals that are not in force. Membership has the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Admission {
     adding: BTreeMap<NodeId, (Ticket, SocketAddr)>,
     timeouts: Timers<NodeId>,
-    removed: BTreeMap<NodeId, LogIndex>,
     /// Further nodes are removed, and are rejected once this entry is applied (I1).
     postponed_until: Option<LogIndex>,
     /// A further node is removed, and an entry that is not applied yet admits it again (I1).
@@ -60,16 +59,6 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Starts from the state of a snapshot. A removal of this node in it is not reported again: the
-    /// node may have been added since, and otherwise the members tell it when they reject it.
-    pub(super) fn new(me: NodeId, state: &control::State) -> Admission {
-        let own = state.removed().get(&me).map(|at| (me, *at));
-        Admission {
-            removed: own.into_iter().collect(),
-            ..Admission::default()
-        }
-    }
-
     /// When an addition times out.
     pub(super) fn deadline(&self) -> Option<Deadline> {
         self.timeouts.deadline(Wake::Membership)
@@ -95,7 +84,7 @@ impl Node {
 
     /// The entry that removed a node, if one did.
     pub(super) fn removed_at(&self, node: NodeId) -> Option<LogIndex> {
-        self.admission.removed.get(&node).copied()
+        self.membership.removed().get(&node).copied()
     }
 
     /// Whether this node's removal by the entry `at` is undone. A member that lags still rejects it
@@ -177,7 +166,7 @@ impl Node {
     /// Without a leader, asks the voters whether this node rejects one of them by mistake. It needs
     /// no timer: membership has the node ticked in every probe interval.
     pub(super) fn ask_about_admissions(&mut self) {
-        let is_due = !self.admission.removed.is_empty() && self.now >= self.admission.next_query;
+        let is_due = !self.membership.removed().is_empty() && self.now >= self.admission.next_query;
         if !is_due || self.raft.has_quorum(self.now) {
             return;
         }
@@ -220,7 +209,7 @@ impl Node {
     /// Updates the rejected nodes (I1).
     pub(super) fn update_removed(&mut self) {
         let (removed, raft) = (self.control.state().removed(), &self.raft);
-        let undone = &mut self.admission.undone;
+        let (old, undone) = (self.membership.removed(), &mut self.admission.undone);
         undone.retain(|node, at| removed.get(node) == Some(at));
         let mut removed: BTreeMap<NodeId, LogIndex> = removed
             .iter()
@@ -232,28 +221,26 @@ impl Node {
         let until = until.unwrap_or(self.raft.known_commit());
         if self.control.state().applied() < until {
             let all = removed.len();
-            removed.retain(|node, _| self.admission.removed.contains_key(node));
+            removed.retain(|node, _| old.contains_key(node));
             self.admission.postponed_until = (removed.len() < all).then_some(until);
         }
-        let is_new = |node: &NodeId| !self.admission.removed.contains_key(node);
+        let is_new = |node: &NodeId| !old.contains_key(node);
         let all = removed.len();
         if removed.keys().any(is_new) {
             let admitted = self.unapplied_admissions();
             removed.retain(|node, _| !(is_new(node) && admitted.contains(node)));
         }
         self.admission.awaits_admission = removed.len() < all;
-        if removed == self.admission.removed {
+        if removed == *old {
             return;
         }
-        let old = core::mem::replace(&mut self.admission.removed, removed);
-        let nodes = self.admission.removed.keys().copied().collect();
-        self.dispatch(Work::Membership(membership::Input::Removed(nodes)));
-        for (node, at) in self.admission.removed.clone() {
-            if !old.contains_key(&node) {
-                self.notify(Notice::Removed { node, at });
-                self.reject_member(node, Reason::Removed { at });
-                self.dispatch(Work::Health(health::Input::Removed(node)));
-            }
+        let mut new = removed.clone();
+        new.retain(|node, _| is_new(node));
+        self.dispatch(Work::Membership(membership::Input::Removed(removed)));
+        for (node, at) in new {
+            self.notify(Notice::Removed { node, at });
+            self.reject_member(node, Reason::Removed { at });
+            self.dispatch(Work::Health(health::Input::Removed(node)));
         }
     }
 

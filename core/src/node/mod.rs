@@ -320,11 +320,11 @@ impl Node {
         // One seed serves all boots of a node without repeating itself.
         let seed = seed.part(me.boot);
         let address = config.address;
-        let membership = begin_membership(me, &config, &seed);
         let state = match durable.state() {
             Ok(state) => state,
             Err(error) => panic!("a node cannot start from this: {error}"),
         };
+        let membership = begin_membership(me, &config, &state, &seed, now);
         let level = state.level();
         let started_in = recovery::generation(&state, &durable.raft);
         let mut past = durable.raft;
@@ -337,7 +337,6 @@ impl Node {
         let cluster = Cluster::of(now, me, &membership, &gossip, links.direct(), &raft, &state);
         let roles = config.roles.iter().map(|spec| spec.name.clone());
         let balance = Balance::new(roles.collect(), &cluster);
-        let admission = Admission::new(me.node, &state);
         Node {
             me,
             now,
@@ -360,7 +359,7 @@ impl Node {
             balance,
             links,
             duplicate_ids: DuplicateIds::default(),
-            admission,
+            admission: Admission::default(),
             faults: Faults::default(),
             is_disk_stalled: false,
             sync_began: None,
@@ -779,7 +778,13 @@ fn begin_log(config: &Config, past: &mut raft::Recovered, seed: &Seed) -> Option
     Some(raft::Record::NewLog { id })
 }
 
-fn begin_membership(me: Peer, config: &Config, seed: &Seed) -> Membership {
+fn begin_membership(
+    me: Peer,
+    config: &Config,
+    state: &control::State,
+    seed: &Seed,
+    now: Time,
+) -> Membership {
     let myself = membership::Member {
         node: me.node,
         incarnation: Incarnation::of_boot(me.boot),
@@ -790,7 +795,14 @@ fn begin_membership(me: Peer, config: &Config, seed: &Seed) -> Membership {
         levels: config.levels,
     };
     let random = seed.stream(Stream::Membership);
-    Membership::new(config.membership.clone(), myself, random)
+    let mut membership = Membership::new(config.membership.clone(), myself, random);
+    // A removal of this node in its snapshot is not reported again: the node may have been added
+    // since, and otherwise the members tell it when they reject it.
+    if let Some(at) = state.removed().get(&me.node) {
+        let known = membership::Input::Removed([(me.node, *at)].into());
+        membership.step(now, known, &mut Vec::new());
+    }
+    membership
 }
 
 fn begin_raft(me: Peer, config: &Config, durable: raft::Recovered, seed: &Seed, now: Time) -> Raft {
