@@ -189,7 +189,8 @@ impl Node {
             Work::Balance(input) => self.balance.step(input, &cluster!(self)),
             Work::Links(input) => {
                 let mut out = core::mem::take(&mut self.buffers.links);
-                self.links.step(self.now, input, &mut out);
+                self.links
+                    .step(self.now, input, self.raft.voters(), &mut out);
                 for output in out.drain(..) {
                     self.on_links(output, next);
                 }
@@ -561,7 +562,7 @@ impl Node {
                 next.push(Work::Placement(placement::Input::Refused(why)));
             }
             raft::Output::Voters(voters) => {
-                next.push(Work::Links(links::Input::Keep(voters.iter().collect())));
+                next.push(Work::Links(links::Input::VotersChanged));
                 self.notify(Notice::Voters(voters));
                 next.push(REVIEW_PLACEMENT);
                 next.push(Work::UpdateRemoved);

@@ -35,6 +35,7 @@ use crate::id_map::{IdMap, IdSet};
 use crate::notice::Notice;
 use crate::seed::Random;
 use crate::time::Time;
+use crate::voters::Voters;
 use crate::wire::Message;
 
 /// Messages waiting for one node's connection; the oldest are dropped first.
@@ -91,8 +92,8 @@ pub(super) enum Input {
     Known { node: NodeId, address: SocketAddr },
     /// A node is no longer a member.
     Gone { node: NodeId },
-    /// The nodes to stay connected with are now these.
-    Keep(BTreeSet<NodeId>),
+    /// Other voters are in force.
+    VotersChanged,
     /// A node rejects this one.
     Rejected { by: NodeId },
     /// Dial this address, whichever node is there.
@@ -157,7 +158,6 @@ impl Route {
 pub(super) struct Links {
     me: NodeId,
     my_address: SocketAddr,
-    keep: BTreeSet<NodeId>,
     routes: IdMap<NodeId, Route>,
     nodes: IdMap<LinkId, NodeId>,
     /// The nodes with a connection that no relay forwards, in use or spare: an index of `routes`.
@@ -173,18 +173,11 @@ pub(super) struct Links {
 }
 
 impl Links {
-    /// No connections yet. The addresses of the nodes in `keep` are remembered even when they are
-    /// no members.
-    pub(super) fn new(
-        me: NodeId,
-        my_address: SocketAddr,
-        keep: BTreeSet<NodeId>,
-        random: Random,
-    ) -> Links {
+    /// No connections yet.
+    pub(super) fn new(me: NodeId, my_address: SocketAddr, random: Random) -> Links {
         Links {
             me,
             my_address,
-            keep,
             routes: IdMap::default(),
             nodes: IdMap::default(),
             direct: IdSet::default(),
@@ -195,12 +188,13 @@ impl Links {
         }
     }
 
-    /// Handles one input and appends the outputs.
-    pub(super) fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+    /// Handles one input and appends the outputs. The node stays connected with the `voters`, and
+    /// remembers their addresses even when they are no members.
+    pub(super) fn step(&mut self, now: Time, input: Input, voters: &Voters, out: &mut Vec<Output>) {
         match input {
             Input::Up(arrival) => self.on_up(now, arrival, out),
-            Input::Keep(keep) => self.on_keep(now, keep, out),
-            Input::Down { link } => self.on_down(link, out),
+            Input::VotersChanged => self.on_voters_changed(now, voters, out),
+            Input::Down { link } => self.on_down(link, voters, out),
             Input::DialFailed {
                 address,
                 is_refused,
@@ -214,9 +208,9 @@ impl Links {
                 if let Some(knew_all) = self.dialing.get_mut(&address) {
                     *knew_all = false;
                 }
-                self.dial_if_in_mesh(now, node, out);
+                self.dial_if_in_mesh(now, node, voters, out);
             }
-            Input::Gone { node } => self.on_gone(node),
+            Input::Gone { node } => self.on_gone(node, voters),
             Input::Rejected { by } => self.route(by).address = None,
             Input::CloseRelayed { node } => {
                 let relayed = self.arrivals(node).filter(|it| it.relay.is_some());
@@ -375,7 +369,7 @@ impl Links {
         }
     }
 
-    fn on_down(&mut self, link: LinkId, out: &mut Vec<Output>) {
+    fn on_down(&mut self, link: LinkId, voters: &Voters, out: &mut Vec<Output>) {
         let Some(node) = self.nodes.remove(&link) else {
             return;
         };
@@ -410,14 +404,14 @@ impl Links {
             self.detours.remove(&detour.link);
             out.extend(address.map(|address| Output::Up(Arrival { address, ..detour })));
         }
-        self.remove_if_gone(node);
+        self.remove_if_gone(node, voters);
     }
 
     /// Drops the route to a former member once no connection with it is left.
-    fn remove_if_gone(&mut self, node: NodeId) {
+    fn remove_if_gone(&mut self, node: NodeId, voters: &Voters) {
         let connections = self.connections(node);
         let is_unused = connections.is_some_and(|it| it.is_gone && it.active.is_none());
-        if is_unused && !self.keep.contains(&node) {
+        if is_unused && !voters.contains(node) {
             self.routes.remove(&node);
             self.outboxes.remove(&node);
         }
@@ -455,36 +449,33 @@ impl Links {
         }
     }
 
-    fn on_keep(&mut self, now: Time, keep: BTreeSet<NodeId>, out: &mut Vec<Output>) {
-        let before = core::mem::replace(&mut self.keep, keep);
-        let new: Vec<NodeId> = self.keep.difference(&before).copied().collect();
-        for node in new {
-            self.dial_if_in_mesh(now, node, out);
+    fn on_voters_changed(&mut self, now: Time, voters: &Voters, out: &mut Vec<Output>) {
+        for node in voters.iter() {
+            self.dial_if_in_mesh(now, node, voters, out);
         }
-        for node in before {
-            self.remove_if_gone(node);
+        for node in Vec::from_iter(self.routes.keys()) {
+            self.remove_if_gone(node, voters);
         }
     }
 
     /// Dials a node before there is anything to send: in a small cluster every member, in a large
-    /// one only those to keep.
-    fn dial_if_in_mesh(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
-        let (is_kept, am_kept) = (self.keep.contains(&node), self.keep.contains(&self.me));
+    /// one only the voters.
+    fn dial_if_in_mesh(&mut self, now: Time, node: NodeId, voters: &Voters, out: &mut Vec<Output>) {
         let should_dial = match self.routes.len() <= MESH_MAX {
             true => self.me < node,
-            false => is_kept && (self.me < node || !am_kept),
+            false => voters.contains(node) && (self.me < node || !voters.contains(self.me)),
         };
         if should_dial {
             self.dial(now, node, out);
         }
     }
 
-    fn on_gone(&mut self, node: NodeId) {
+    fn on_gone(&mut self, node: NodeId, voters: &Voters) {
         self.outboxes.remove(&node);
         if let Some(route) = self.routes.get_mut(&node) {
             route.connections().is_gone = true;
         }
-        self.remove_if_gone(node);
+        self.remove_if_gone(node, voters);
     }
 
     fn on_send(&mut self, now: Time, to: NodeId, message: Message, out: &mut Vec<Output>) {
@@ -565,16 +556,22 @@ mod tests {
 
     fn links(me: u64) -> Links {
         let random = Seed::from_number(me).stream(Stream::Links);
-        Links::new(NodeId(me), address(me), BTreeSet::from([NodeId(3)]), random)
+        Links::new(NodeId(me), address(me), random)
     }
 
     fn address(node: u64) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], 7000 + u16::try_from(node).unwrap()))
     }
 
+    /// A step while only node 3 votes.
     fn step(links: &mut Links, millis: u64, input: Input) -> Vec<Output> {
+        step_with_voters(links, millis, input, &[3])
+    }
+
+    fn step_with_voters(links: &mut Links, millis: u64, input: Input, ids: &[u64]) -> Vec<Output> {
+        let voters = Voters::of(ids.iter().copied().map(NodeId).collect());
         let mut out = Vec::new();
-        links.step(Time::from_millis(millis), input, &mut out);
+        links.step(Time::from_millis(millis), input, &voters, &mut out);
         out
     }
 
@@ -847,15 +844,22 @@ mod tests {
             step(&mut learner, 0, known(node));
             step(&mut voter, 0, known(node));
         }
-        assert_eq!(
-            dialed(&step(&mut learner, 0, known(3))),
-            1,
-            "links() keeps node 3"
-        );
+        assert_eq!(dialed(&step(&mut learner, 0, known(3))), 1, "node 3 votes");
         assert_eq!(dialed(&step(&mut learner, 0, known(4))), 0);
         assert_eq!(dialed(&step(&mut voter, 0, known(500))), 0);
-        let keep = [3, 4].map(NodeId).into_iter().collect();
-        assert_eq!(dialed(&step(&mut learner, 0, Input::Keep(keep))), 1);
+        let out = step_with_voters(&mut learner, 0, Input::VotersChanged, &[3, 4]);
+        assert_eq!(dialed(&out), 1);
+    }
+
+    #[test]
+    fn address_of_a_dead_voter_is_kept_until_it_has_lost_its_vote() {
+        let (mut links, node, address) = (links(5), NodeId(3), address(3));
+        step(&mut links, 0, Input::Known { node, address });
+        step(&mut links, 0, Input::Gone { node });
+        step_with_voters(&mut links, 0, Input::VotersChanged, &[3, 4]);
+        assert!(links.routes.contains(&node));
+        step_with_voters(&mut links, 0, Input::VotersChanged, &[4]);
+        assert!(!links.routes.contains(&node));
     }
 
     #[test]
