@@ -184,7 +184,8 @@ impl<S: Runtime> Driver<S> {
         let context = self.parts.context.clone();
         let mut timer = ResettableTimer::new(&context.runtime);
         let mut woke_at = context.runtime.now();
-        loop {
+        let mut is_last_round = false;
+        while !is_last_round {
             let deadline = self.deadline();
             let woken = self.wait(&mut timer, deadline).await;
             // A deadline that means "at once" may lie far back.
@@ -197,17 +198,19 @@ impl<S: Runtime> Driver<S> {
                     self.serve_callers();
                     self.step(Event::Tick);
                 }
-                Woken::DriverEvent(driver_event) => {
-                    if let Some(stop_reason) = self.take_round(driver_event) {
-                        return stop_reason;
-                    }
-                }
+                Woken::DriverEvent(driver_event) => match self.take_round(driver_event) {
+                    Some(halted @ StopReason::Halted { .. }) => return halted,
+                    // The earlier steps of this round may have answers and a commit index to send.
+                    Some(StopReason::Shutdown) => is_last_round = true,
+                    None => {}
+                },
             }
             self.perform();
             if let Some(reason) = self.halted.take() {
                 return StopReason::Halted { reason };
             }
         }
+        StopReason::Shutdown
     }
 
     /// Sends a delayed commit index. The followers may be too few to elect another leader.

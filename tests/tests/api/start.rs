@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_lite::future::{block_on, or, poll_once};
+use futures_lite::future::{block_on, or, poll_once, zip};
 use quorate_runtime::core::recording::{End, Tail};
 use quorate_runtime::{Recording, recordings, replay_file};
 use quorate_tests::cluster::{
@@ -916,4 +916,14 @@ async fn request_ends_while_shutdown_still_waits_for_a_stalled_disk() {
     let request = async { Some(node.request(target, "?", priority, TIMEOUT).await) };
     let first = or(shutdown, request).await;
     assert_eq!(first, Some(Err(Error::Disconnected { target })));
+}
+
+/// On one thread, the driver takes the command and the shutdown in one round.
+#[tokio::test]
+async fn shutdown_performs_the_actions_of_the_steps_before_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = single_node(&test_cluster).await.expect("it starts");
+    let (set, ()) = zip(node.set_state("key", "value"), node.shutdown()).await;
+    set.expect("the node has answered");
 }
