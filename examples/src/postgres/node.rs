@@ -120,8 +120,9 @@ pub(crate) enum State {
 struct Following {
     /// When it last followed the primary, or there was none to follow.
     followed: Instant,
-    /// When it last failed to connect to the primary's PostgreSQL.
-    unreachable_at: Option<Instant>,
+    /// When it last had a reason not to follow: the primary's PostgreSQL was unreachable, or it was
+    /// still replaying its own log.
+    hindered_at: Option<Instant>,
     /// The last status of a primary.
     last: Option<Status>,
 }
@@ -454,7 +455,7 @@ impl Node {
         let mut changes = self.decisions.changes();
         let mut following = Following {
             followed: Instant::now(),
-            unreachable_at: None,
+            hindered_at: None,
             last: None,
         };
         loop {
@@ -482,7 +483,11 @@ impl Node {
             self.run_order(&decided, primary.as_ref()).await?;
             self.bring_up(&decided, primary.as_ref(), following).await?;
         }
-        let Following { followed, last, .. } = following;
+        let Following {
+            followed,
+            hindered_at,
+            last,
+        } = following;
         if !self.server.runs() {
             *followed = Instant::now();
             self.change(|it| (it.state, it.is_primary) = (State::Stopped, false));
@@ -494,9 +499,12 @@ impl Node {
             self.server.keep_slots(&BTreeSet::new()).await?;
             self.report_role("replica").await;
         }
-        // A standby begins to stream only when it has replayed what it has.
-        // A standby that is ahead of the fork stays connected, but never leaves the old timeline.
         let before = self.status.borrow().clone();
+        // A standby begins to stream only when it has replayed what it has.
+        if server.replayed > before.replayed {
+            *hindered_at = Some(Instant::now());
+        }
+        // A standby that is ahead of the fork stays connected, but never leaves the old timeline.
         let has_advanced = (server.position, server.replayed) != (before.position, before.replayed);
         let follows =
             |it: &Status| server.is_streaming && (server.timeline >= it.timeline || has_advanced);
@@ -609,12 +617,12 @@ impl Node {
                 return Ok(());
             };
             if !self.server.can_reach(primary.server).await {
-                following.unreachable_at = Some(Instant::now());
+                following.hindered_at = Some(Instant::now());
                 return Ok(());
             }
-            // A standby that could not reach the primary first gets time to follow it again.
+            // A standby that could not follow the primary first gets time to do so.
             let is_recent = |at: Instant| at.elapsed() < DIVERGENCE_TIMEOUT;
-            if has_diverged && following.unreachable_at.is_some_and(is_recent) {
+            if has_diverged && following.hindered_at.is_some_and(is_recent) {
                 return Ok(());
             }
             self.change(|it| it.state = State::Creating);
