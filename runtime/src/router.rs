@@ -404,11 +404,11 @@ impl Router {
 
     /// Queries the current table with this thread's next counter value for this kind of request.
     /// Counts the request as routed if that succeeds.
-    fn ask<T, E>(
+    fn ask<T>(
         &self,
         kind: usize,
-        question: impl FnOnce(&Routes<Clock>, u64) -> Result<T, E>,
-    ) -> Result<T, E> {
+        question: impl FnOnce(&Routes<Clock>, u64) -> Result<T, NoTarget>,
+    ) -> Result<T, NoTarget> {
         let published = self.published.load(Ordering::Acquire);
         CACHED.with_borrow_mut(|cached| {
             let is_old = |it: &mut Cached| (it.router, it.published) != (self.id, published);
@@ -605,8 +605,11 @@ mod tests {
     #[test]
     fn pick_that_is_about_to_fail_does_not_count_as_routed() {
         let router = router(1);
-        let routed = router.ask(0, |_, _| Err::<(), _>(router.metrics().queries_routed));
-        assert_eq!(routed, Err(0));
+        let failed = router.ask::<()>(0, |_, _| {
+            assert_eq!(router.metrics().queries_routed, 0);
+            Err(NoTarget::NoNode)
+        });
+        assert_eq!(failed, Err(NoTarget::NoNode));
         pick(&router, &Request::default()).forget();
         assert_eq!(router.metrics().queries_routed, 1);
     }

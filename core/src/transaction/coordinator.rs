@@ -186,6 +186,7 @@ impl Coordinator {
     /// How many transactions do not count against a new one: those that wait for a lone participant
     /// which it does not name. They have no timeout, so one that hangs would stop all others.
     fn exempt(&self, operations: &Operations) -> usize {
+        // More unfinished transactions would keep `Settle` stalled while the log fills up.
         if self.has_unsettled_backlog() {
             return 0;
         }
