@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::gossip::{self, NodeState, Update};
 use quorate_core::health::PartitionStatus;
-use quorate_core::id::Ticket;
+use quorate_core::id::{Peer, Ticket};
 use quorate_core::membership::State;
 use quorate_core::node::{Action, Command, Event, View};
 use quorate_core::payload::Payload;
@@ -170,7 +170,8 @@ impl Simulation {
         let nodes = self.hosts.len();
         let host = &mut self.hosts[index];
         let (id, process) = (host.id, host.process.as_mut()?);
-        let gossip = process.node.view().gossip();
+        let view = process.node.view();
+        let gossip = view.gossip();
         let digest = Some(gossip.digest());
         if process.state_seen == digest {
             return None;
@@ -181,7 +182,8 @@ impl Simulation {
         }
         // An invented member keeps its forged state until its death, which slow probes find late.
         let is_invented = |node| self.had_hostile_peer && Host::index_of(node) >= nodes;
-        let states = gossip.states().filter(|(node, _)| !is_invented(*node));
+        let is_excused = |it: Peer| is_invented(it.node) && view.membership().is_live(it);
+        let states = gossip.states().filter(|(_, it)| !is_excused(it.owner));
         verify!(self: state_is_owned.holds(id, states));
         Some(())
     }
