@@ -92,8 +92,8 @@ class Network:
         return self
 
     def __exit__(self, *_):
+        self.kill(*self.nodes)
         for node in self.nodes:
-            self.kill(node)
             # With its namespace it would go a little later.
             run("ip", "link", "del", self.space(node), check=False)
             run("ip", "netns", "del", self.space(node), check=False)
@@ -103,8 +103,10 @@ class Network:
     def processes(self, node):
         return [int(it) for it in run("ip", "netns", "pids", self.space(node), check=False).split()]
 
-    def kill(self, node):
-        while left := self.processes(node):
+    def kill(self, *nodes):
+        """Kills the nodes together. They freeze first, so that none fails over for another."""
+        while left := [it for node in nodes for it in self.processes(node)]:
+            signal_all(left, signal.SIGSTOP)
             signal_all(left, signal.SIGKILL)
             time.sleep(0.05)
 
