@@ -139,6 +139,15 @@ impl<'a> Cluster<'a> {
         self.state.placement().is_draining(peer)
     }
 
+    /// The live members that [drain](Self::is_draining). The log also names boots that have ended.
+    pub(crate) fn draining(&self) -> impl Iterator<Item = NodeId> {
+        let placement = self.state.placement();
+        let turn = placement.running_restart().and_then(|plan| plan.current);
+        let boots = placement.draining_boots().chain(turn);
+        let live = boots.filter(|peer| *peer == self.me || self.is_live(*peer));
+        live.map(|peer| peer.node)
+    }
+
     /// Whether a node is removed or is leaving.
     pub(crate) fn is_removed_or_leaving(&self, node: NodeId) -> bool {
         self.state.removed().contains_key(&node) || self.leaving.contains(&node)

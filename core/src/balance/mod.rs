@@ -168,9 +168,9 @@ impl Snapshot {
 /// Which part of the [`Cluster`] has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// Anything about one node: its membership, its offer, or whether it drains.
+    /// Anything about one node: its membership or its offer.
     Node(NodeId),
-    /// The roles, their holders, or the strategy.
+    /// The roles, their holders, the drains, or the strategy.
     Control,
 }
 
@@ -254,6 +254,11 @@ impl Balance {
     }
 
     fn on_control(&mut self, cluster: &Cluster<'_>) {
+        let targets = (self.table.targets.iter()).chain(self.changes.values().flatten());
+        let drained = targets.filter(|it| it.is_drained).map(|it| it.peer.node);
+        for node in Vec::from_iter(drained.chain(cluster.draining())) {
+            self.on_node(node, cluster);
+        }
         let state = cluster.state;
         let created = state.placement().roles.iter().map(|spec| &spec.name);
         let known = self.configured.iter().chain(created);

@@ -107,7 +107,7 @@ fn drain(peer: Peer, is_drained: bool) -> Update {
         };
         let index = owners.state.applied().next();
         owners.apply(index.0, Command::Placement(command));
-        Input::Node(peer.node)
+        Input::Control
     })
 }
 

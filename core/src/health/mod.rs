@@ -137,8 +137,8 @@ pub enum Input {
         /// False if a relay forwarded its bytes.
         was_direct: bool,
     },
-    /// A node begins to drain. Detours through it close, unless there is no direct route.
-    Draining(NodeId),
+    /// A node may have begun to drain. Detours through it close, unless there is no direct route.
+    DrainsChanged,
     /// Nobody answered at an address.
     DialFailed(SocketAddr),
     /// A member published the nodes that it cannot reach; `None` when it reaches all.
@@ -352,7 +352,11 @@ impl Health {
             Input::Up(node) => self.on_up(cx, node),
             Input::Detour { node, relay } => self.on_detour(cx, node, relay),
             Input::Down { node, was_direct } => self.on_down(cx, node, was_direct),
-            Input::Draining(node) => self.close_relayed(cx, node, true),
+            Input::DrainsChanged => {
+                for node in cluster.draining() {
+                    self.close_relayed(cx, node, true);
+                }
+            }
             Input::DialFailed(address) => self.on_dial_failed(cx, address),
             Input::Published { owner, list } => self.on_list(owner, list.as_deref()),
             Input::LinksPublished { owner, links } => self.on_links(cx, owner, links.as_deref()),

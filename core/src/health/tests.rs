@@ -592,7 +592,7 @@ fn draining_member_is_no_relay() {
     scenario.input(Input::Detour { node, relay });
     let drain = Command::Placement(PlacementCommand::Drain { peer });
     scenario.owners.apply(1, drain);
-    scenario.input(Input::Draining(peer.node));
+    scenario.input(Input::DrainsChanged);
     assert_eq!(scenario.left, [node], "at once");
     scenario.input(Input::Detour { node, relay: None });
     scenario.run(Config::LAN.route_interval * 9);

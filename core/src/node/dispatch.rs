@@ -497,14 +497,6 @@ impl Node {
                     command: control::Command::Placement(set),
                 }));
             }
-            placement::Output::Avoid { peer, is_draining } => {
-                let node = peer.node;
-                if peer == self.me {
-                    next.push(Work::Raft(raft::Input::Draining(is_draining)));
-                }
-                next.extend(is_draining.then_some(Work::Health(health::Input::Draining(node))));
-                next.push(Work::Balance(balance::Input::Node(node)));
-            }
             placement::Output::Notify(notice) => self.notify(Notice::Placement(notice)),
         }
     }

@@ -25,7 +25,7 @@ use crate::payload::Payload;
 use crate::raft::{Snapshot, Unconfirmed};
 use crate::voters::VoterChange;
 use crate::wire::{Message, codec};
-use crate::{balance, membership, placement, raft};
+use crate::{balance, health, membership, placement, raft};
 
 /// Uncommitted `Settle` commands of one node. Each can take a millisecond to apply, so thousands
 /// would stall every voter. The coordinator's next one covers one that is refused.
@@ -270,6 +270,9 @@ impl Node {
             })),
             Output::RemovedChanged => next.extend([REVIEW_PLACEMENT, Work::UpdateRemoved]),
             Output::PlacementChanged => {
+                let is_draining = self.control.state().placement().is_draining(self.me);
+                next.push(Work::Raft(raft::Input::Draining(is_draining)));
+                next.push(Work::Health(health::Input::DrainsChanged));
                 next.push(REVIEW_PLACEMENT);
                 update_routes(next);
             }

@@ -134,13 +134,6 @@ pub enum Output {
     ConfirmRoles,
     /// Propose [`PlacementCommand::SetLease`] for this node, whichever node leads.
     AnnounceLease(Duration),
-    /// Give requests and leadership to another node while one is left, or to this one again.
-    Avoid {
-        /// The node that drains, or did.
-        peer: Peer,
-        /// True to avoid it, false to use it again.
-        is_draining: bool,
-    },
     /// Tell the host.
     Notify(Notice),
 }
@@ -217,8 +210,6 @@ pub struct Placer {
     reported_drain: Option<Option<LogIndex>>,
     /// The last entry that the log had at the start of this node.
     recovered: LogIndex,
-    /// The nodes that requests avoid.
-    avoided: BTreeSet<Peer>,
     timeline: Timeline,
     stats: Stats,
 }
@@ -258,7 +249,6 @@ impl Placer {
         self.report_drained(cluster, out);
         self.lease.review(now, cluster, out);
         self.advisor.review(now, cluster, out);
-        self.report_draining(cluster, out);
         self.report_restart(cluster, out);
         self.report_failover(now, cluster, out);
         self.outage.observe(now, input, cluster);
@@ -379,21 +369,6 @@ impl Placer {
             self.reported_drain = Some(restart);
             out.push(Output::Notify(Notice::Drained { restart }));
         }
-    }
-
-    /// Reports the nodes that have begun or ceased to drain.
-    fn report_draining(&mut self, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
-        let placement = cluster.state.placement();
-        let turn = placement.running_restart().and_then(|plan| plan.current);
-        let draining = placement.draining_boots().chain(turn);
-        // The log also names boots that have ended.
-        let is_live = |peer: &Peer| *peer == cluster.me || cluster.is_live(*peer);
-        let avoided: BTreeSet<Peer> = draining.filter(is_live).collect();
-        for &peer in avoided.symmetric_difference(&self.avoided) {
-            let is_draining = avoided.contains(&peer);
-            out.push(Output::Avoid { peer, is_draining });
-        }
-        self.avoided = avoided;
     }
 
     /// Reports the progress of a rolling restart.

@@ -87,7 +87,6 @@ fn step(
         Output::Propose(command) => Some(command),
         Output::ConfirmRoles
         | Output::AnnounceLease(_)
-        | Output::Avoid { .. }
         | Output::Notify(_) => None,
     });
     proposed.collect()
@@ -1233,11 +1232,7 @@ mod leases_and_drains {
                 .apply(6, Command::Placement(PlacementCommand::Drain { peer }));
             Input::Changed
         };
-        let avoid = Output::Avoid {
-            peer: peer(1, 1),
-            is_draining: true,
-        };
-        assert_eq!(outputs(&mut fixture, 1, drain), [avoid]);
+        assert_eq!(outputs(&mut fixture, 1, drain), []);
         let moved = |fixture: &mut Fixture| {
             let role = RoleName::new("primary").unwrap();
             let (holder, expected) = (peer(2, 1), Epoch(5));

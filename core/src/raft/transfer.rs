@@ -305,8 +305,9 @@ impl Raft {
 
     /// This node is to be stopped, or goes on after all.
     pub(super) fn on_draining(&mut self, now: Time, is_draining: bool) {
-        self.is_draining = is_draining;
-        self.restart_election_timer(now);
+        if core::mem::replace(&mut self.is_draining, is_draining) != is_draining {
+            self.restart_election_timer(now);
+        }
     }
 
     /// A follower's answer says whether it is to leave.
