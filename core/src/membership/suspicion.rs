@@ -6,7 +6,8 @@
 //! timeout is longest, because the accuser may be the faulty node; each confirmation shortens it.
 //! Relays without an answer from the suspect confirm at once, so a real crash has four confirmers
 //! after one failed probe. A confirmer probes the suspect again until the timeout: an answer
-//! refutes.
+//! refutes. Any other member begins to probe only near the end of its timeout, in case it has
+//! missed the refutation.
 //!
 //! The word of others does not end the membership of a node that answers. Where a connection to the
 //! suspect is up, this node probes it like a confirmer, and declares it dead only after two probes
@@ -130,8 +131,8 @@ impl Suspicions {
         self.held.is_empty()
     }
 
-    /// Begins a suspicion, replacing an older one; `re_probe_at` when this node has just probed the
-    /// suspect, `check_until` when it is also connected with it.
+    /// Begins a suspicion, replacing an older one; this node probes the suspect from `re_probe_at`
+    /// on. `check_until` is set when it is connected with the suspect.
     pub(super) fn start(
         &mut self,
         now: Time,
@@ -297,13 +298,16 @@ impl Membership {
         evidence: Evidence,
         has_confirmed: bool,
     ) {
-        let asks = has_confirmed && self.config.lifeguard.buddy;
-        let checks = self.is_connected(node) && self.config.lifeguard.buddy;
-        if asks || checks {
+        let buddy = self.config.lifeguard.buddy;
+        let checks = buddy && self.is_connected(node);
+        let pause = if checks || buddy && has_confirmed {
             self.re_probe(node);
-        }
-        let pause = self.config.probe_timeout / if checks { 2 } else { 1 };
-        let re_probe_at = (asks || checks).then(|| now + pause);
+            self.config.probe_timeout / if checks { 2 } else { 1 }
+        } else {
+            // A probe would cost every member a dial, so the confirmers get their time first.
+            timeout.with(evidence.confirmations.len()) - timeout.least / NON_CONFIRMER_FACTOR
+        };
+        let re_probe_at = buddy.then(|| now + pause);
         let check_until = checks.then(|| now + self.health.stretch(self.config.probe_timeout));
         let probes = (re_probe_at, check_until);
         self.suspicions.start(now, node, timeout, evidence, probes);

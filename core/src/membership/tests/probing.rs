@@ -334,6 +334,24 @@ fn suspect_can_refute_when_two_accusers_return_together() {
     assert!(pinged.iter().any(|(_, to, _)| *to == suspect.0));
 }
 
+#[test]
+fn member_that_missed_a_refutation_asks_the_suspect_after_the_confirmers_had_their_time() {
+    // With this many members, no regular probe reaches the suspect in time.
+    let mut machine = knowing(&Vec::from_iter(2..=32));
+    let mut suspicion = believed(2, 1, State::Suspect);
+    let evidence = suspicion.evidence.as_mut().unwrap();
+    evidence.confirmations.extend([NodeId(4), NodeId(6)]);
+    step(&mut machine, Time(0), gossip(3, [suspicion].into()));
+    // Confirmers wait for 1 s, and this node for 3 s.
+    let due = Time(0) + SECOND * 2;
+    let mut pings = play(&mut machine, due);
+    pings.retain(|it| matches!(it, (_, 2, Message::Ping(_))));
+    let [(at, _, Message::Ping(ping))] = &pings[..] else {
+        panic!("{pings:?}");
+    };
+    assert_eq!((*at, ping.updates[0].state), (due, State::Suspect));
+}
+
 /// When two dials cross, the first connection is closed with what was sent over it.
 #[test]
 fn suspect_gets_its_accusation_over_each_new_connection() {
