@@ -120,8 +120,8 @@ pub(crate) enum State {
 struct Following {
     /// When it last followed the primary, or there was none to follow.
     followed: Instant,
-    /// When it last had a reason not to follow: the primary's PostgreSQL was unreachable, or it was
-    /// still replaying its own log.
+    /// When its replay last advanced, or the primary's PostgreSQL was unreachable. Either explains
+    /// why it does not stream.
     hindered_at: Option<Instant>,
     /// The last status of a primary.
     last: Option<Status>,

@@ -465,7 +465,7 @@ impl Node {
                 // A primary is never made anew.
                 None | Some(Order::Reinitialise) => {}
                 Some(Order::SwitchOver(to)) => {
-                    if let Some(to) = self.successor(*to, &waiting.logged).await {
+                    if let Some(to) = self.await_successor(*to, &waiting.logged).await {
                         let was_up = self.server.accepts();
                         if self
                             .stop_for_successor(to, held, &mut waiting.logged)
@@ -519,6 +519,23 @@ impl Node {
     ) -> Option<NodeId> {
         let chosen = self.choose_successor(self.me, wanted, synchronous).await;
         chosen.inspect_err(|why| log!("no switchover: {why}")).ok()
+    }
+
+    /// The successor for a switchover. The node that gave the order has found one, but gossip may
+    /// bring that standby's status here after the order.
+    async fn await_successor(
+        &self,
+        wanted: Option<NodeId>,
+        synchronous: &BTreeSet<NodeId>,
+    ) -> Option<NodeId> {
+        let since = Instant::now();
+        while since.elapsed() < ABSENCE {
+            if let Ok(to) = self.choose_successor(self.me, wanted, synchronous).await {
+                return Some(to);
+            }
+            sleep(TICK).await;
+        }
+        self.successor(wanted, synchronous).await
     }
 
     /// Who can get the role from `primary`: the wanted node, or the best.
