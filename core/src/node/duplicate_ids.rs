@@ -192,6 +192,8 @@ impl Node {
         // Connections with another process of the node are over.
         while let Some(old) = self.links.active(peer.node)
             && self.links.process(peer.node) != Some(arrival.process)
+            // A halted node changes nothing, so the connection would stay.
+            && self.halted.is_none()
         {
             self.close_link(old);
         }
