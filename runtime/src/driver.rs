@@ -606,17 +606,17 @@ impl<S: Runtime> Driver<S> {
                     node: context.name.node,
                     boot: incarnation.boot(),
                 };
-                context.spawn_vital(
+                context.spawn_critical(
                     "sessions and transactions",
                     service_task::run(context.clone(), me),
                 );
-                context.spawn_vital("certificates", certificate_monitor::run(context.clone()));
-                context.spawn_vital(
+                context.spawn_critical("certificates", certificate_monitor::run(context.clone()));
+                context.spawn_critical(
                     "certificates",
                     certificate_monitor::follow_files(context.clone()),
                 );
                 context.tasks.spawn(measuring::run(context.clone()));
-                context.spawn_vital(
+                context.spawn_critical(
                     "incoming connections",
                     connecting::accept(context.clone(), listener),
                 );

@@ -286,7 +286,7 @@ impl Events {
         std::iter::from_fn(|| {
             loop {
                 match self.receiver.try_recv() {
-                    Ok(happened) => return Some(happened.event),
+                    Ok(timestamped) => return Some(timestamped.event),
                     Err(TryRecvError::Overflowed(_)) => {}
                     Err(TryRecvError::Empty | TryRecvError::Closed) => return None,
                 }
@@ -301,7 +301,7 @@ impl Stream for Events {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let next = ready!(Pin::new(&mut self.receiver).poll_recv(cx));
         Poll::Ready(match next {
-            Some(Ok(happened)) => Some(Ok(happened)),
+            Some(Ok(timestamped)) => Some(Ok(timestamped)),
             Some(Err(RecvError::Overflowed(count))) => Some(Err(Lagged { count })),
             Some(Err(RecvError::Closed)) | None => None,
         })
@@ -379,8 +379,8 @@ impl Stream for StateWatch {
     type Item = Result<StateChange, Lagged>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        while let Some(happened) = ready!(self.events.poll_next(cx)?) {
-            if let Some(change) = self.wanted(happened.event) {
+        while let Some(timestamped) = ready!(self.events.poll_next(cx)?) {
+            if let Some(change) = self.wanted(timestamped.event) {
                 return Poll::Ready(Some(Ok(change)));
             }
         }

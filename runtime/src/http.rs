@@ -126,7 +126,7 @@ async fn follow_events<S: Runtime>(context: &NodeContext<S>) {
     }
     while let Some(next) = events.next().await {
         match next {
-            Ok(happened) => history::lock(history).add(happened.at, &happened.event),
+            Ok(timestamped) => history::lock(history).add(timestamped.at, &timestamped.event),
             Err(Lagged { count }) => {
                 let text = format!("{count} events came too fast to be listed");
                 history::lock(history).push(context.runtime.now(), "warn", text, false);

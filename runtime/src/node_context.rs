@@ -304,7 +304,7 @@ impl<S: Runtime> NodeContext<S> {
 
     /// Runs a task without which the node would look healthy and not serve. If it panics, for
     /// example in the host's log subscriber, the node halts, so that others take over.
-    pub(crate) fn spawn_vital(
+    pub(crate) fn spawn_critical(
         &self,
         purpose: &'static str,
         task: impl Future<Output = ()> + Send + 'static,

@@ -137,7 +137,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 let _only_once = slot.task_ended.set(ended);
             }
             let running = task.run(work, context.clone());
-            context.spawn_vital("a replicated state", async move {
+            context.spawn_critical("a replicated state", async move {
                 running.await;
                 drop(token);
             });

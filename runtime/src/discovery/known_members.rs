@@ -47,7 +47,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
     }
     // A learner may start late, and know no address that is still right. So this boot goes on
     // dialling the addresses at which it has not met a member, although the file drops them.
-    let mut unmet = kept.clone();
+    let mut unseen = kept.clone();
     let (mut is_over, mut rejoined) = (false, context.published.rejoined.listen());
     let mut has_write_failed = false;
     while !is_over {
@@ -81,8 +81,8 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             let measured: BTreeSet<NodeId> = measured.map(|it| it.node).collect();
             there.sort_by_key(|it| (!measured.contains(&it.node), !it.state.is_live()));
         }
-        let unmet_before = unmet.len();
-        unmet.retain(|at| view.members.iter().all(|it| it.address != *at));
+        let unseen_before = unseen.len();
+        unseen.retain(|at| view.members.iter().all(|it| it.address != *at));
         let me = context.name.node;
         let others = there.iter().filter(|it| it.node != me);
         let mut known: Vec<SocketAddr> = others.map(|it| it.address).collect();
@@ -90,7 +90,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         if view.has_left {
             // A node that has left rejoins only on request.
             known.clear();
-            unmet.clear();
+            unseen.clear();
         } else if !view.status.voters.iter().all(is_known) {
             // After a full stop, parts may have started that do not reach each other.
             known.extend(
@@ -100,7 +100,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             );
         }
         known.truncate(ADDRESSES_MAX);
-        if known == kept && unmet.len() == unmet_before && !has_joined && !has_write_failed {
+        if known == kept && unseen.len() == unseen_before && !has_joined && !has_write_failed {
             continue;
         }
         let text: String = known.iter().map(|address| format!("{address}\n")).collect();
@@ -111,7 +111,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         if let Err(error) = written {
             tracing::warn!(%error, "the addresses of the members could not be kept");
         }
-        let seeds = [known.as_slice(), &unmet].concat();
+        let seeds = [known.as_slice(), &unseen].concat();
         is_over = is_over || !report_addresses(&context, SOURCE, seeds).await;
         kept = known;
     }

@@ -408,7 +408,7 @@ mod tests {
                 .died(N1, peer, Default::default(), now)
         });
         turns(text, 40, false, |it, now| {
-            it.leader_is_kept.heard(N1, N2, 0);
+            it.leader_is_kept.on_contact(N1, N2, 0);
             it.leader_is_kept.granted_vote(N1, NodeId(3), now, false)
         });
     }

@@ -12,27 +12,31 @@ pub const FRESH_NS: u64 = 150_000_000;
 /// The leader that each node last heard from, and when, by the node's own clock.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    heard: IdMap<NodeId, (NodeId, u64)>,
+    last_contact: IdMap<NodeId, (NodeId, u64)>,
     /// How much shorter the shortest election timeout of this run is.
     pub(super) less_ns: u64,
 }
 
 impl Checker {
     /// A node received a message from its leader when its clock showed `now`.
-    pub fn heard(&mut self, node: NodeId, leader: NodeId, now: u64) {
-        self.heard.insert(node, (leader, now));
+    pub fn on_contact(&mut self, node: NodeId, leader: NodeId, now: u64) {
+        self.last_contact.insert(node, (leader, now));
     }
 
     /// Forgets a node's contact with this leader.
     pub fn forget_leader(&mut self, node: NodeId, leader: NodeId) {
-        if self.heard.get(&node).is_some_and(|it| it.0 == leader) {
-            self.heard.remove(&node);
+        if self
+            .last_contact
+            .get(&node)
+            .is_some_and(|it| it.0 == leader)
+        {
+            self.last_contact.remove(&node);
         }
     }
 
     /// The process of a node has ended.
     pub fn ended(&mut self, node: NodeId) {
-        self.heard.remove(&node);
+        self.last_contact.remove(&node);
     }
 
     /// A node gives `to` a vote or a pre-vote.
@@ -41,7 +45,7 @@ impl Checker {
     /// It has just heard another leader, or leads itself.
     pub fn granted_vote(&self, node: NodeId, to: NodeId, now: u64, leads: bool) -> Verdict {
         must!(!leads, "{node} leads and yet helps to elect {to}")?;
-        match self.heard.get(&node) {
+        match self.last_contact.get(&node) {
             Some((leader, at)) if now - at < FRESH_NS - self.less_ns => Err(format!(
                 "{node} heard {leader} {} ms ago and yet helps to elect {to}",
                 (now - at) / 1_000_000
@@ -60,7 +64,7 @@ mod tests {
         let (mut checker, me, to) = (Checker::default(), NodeId(1), NodeId(3));
         assert_eq!(checker.granted_vote(me, to, 5, false), Ok(()));
         assert!(checker.granted_vote(me, to, 5, true).is_err());
-        checker.heard(me, NodeId(2), 10);
+        checker.on_contact(me, NodeId(2), 10);
         assert!(checker.granted_vote(me, to, 9 + FRESH_NS, false).is_err());
         assert_eq!(checker.granted_vote(me, to, 10 + FRESH_NS, false), Ok(()));
         checker.forget_leader(me, NodeId(4));

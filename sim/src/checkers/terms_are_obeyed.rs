@@ -5,14 +5,14 @@ use quorate_core::id::{NodeId, Term};
 
 use super::Verdict;
 
-/// A node has handled a message of term `told` and is now in term `after`.
+/// A node has handled a message of term `received` and is now in term `after`.
 ///
 /// # Errors
 /// It stayed behind.
-pub fn check(node: NodeId, told: Term, after: Term) -> Verdict {
+pub fn check(node: NodeId, received: Term, after: Term) -> Verdict {
     must!(
-        after >= told,
-        "{node} was told of term {told} and stays in term {after}"
+        after >= received,
+        "{node} received term {received} and stays in term {after}"
     )
 }
 

@@ -393,7 +393,7 @@ impl Simulation {
                 let is_connected = view.link(from).is_some();
                 if (soft_state.leader, soft_state.term) == (Some(from), term) && is_connected {
                     let local_ns = process.clock.at(self.now).0;
-                    self.checkers.leader_is_kept.heard(id, from, local_ns);
+                    self.checkers.leader_is_kept.on_contact(id, from, local_ns);
                 }
                 verify!(self: terms_are_obeyed::check(id, term, soft_state.term));
                 verify!(self: commit_is_earned::follows(id, commits, matched, commit));
