@@ -45,7 +45,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Other state machines run beside the node: [`transport::Link`] for each connection, and
+//! Other state machines run beside the node: [`transport::Link`] for each connection,
+//! [`transport::Traffic`] for each peer, [`replicated::Replica`] for each state of the host, and
 //! [`transaction::Transactions`] and [`sessions::Sessions`], which exchange messages of their own.
 //! [`balance::Snapshot`] is a routing table that any thread can read.
 //!

@@ -86,9 +86,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Returns the replicated state called `name`; `docs/state.md` has an example. The state starts
     /// as `M::default()` and reflects the commands in the log, also after a restart.
     ///
-    /// Every node that stores the log must call this, with the same name and type. From then on the
-    /// node applies the log to the state, even if this future is dropped. Until then the node keeps
-    /// the log in memory and on disk.
+    /// Every node that stores the log must call this, with the same name and type. From the first
+    /// poll on, the node applies the log to the state, even if this future is dropped. Until then
+    /// the node keeps the log in memory and on disk.
     ///
     /// # Errors
     /// [`Error::NotStarted`]; [`Error::Name`]; [`Error::OtherType`] when this node uses the name

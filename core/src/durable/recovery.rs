@@ -12,9 +12,9 @@
 //!
 //! * I1. The most advanced log of the survivors holds every acknowledged entry, unless the lost
 //!   voters are a majority: those may have committed entries among themselves.
-//! * I2. The epochs of a generation are above those of all earlier ones, even those that were lost:
-//!   an epoch is a log index plus the generation, which is the time in microseconds and so grows
-//!   faster than a log.
+//! * I2. The epochs of a new generation exceed all earlier ones, including lost ones. An epoch is a
+//!   log index plus the generation. The generation is the time of the recovery in microseconds,
+//!   which grows faster than any log.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;

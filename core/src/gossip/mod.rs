@@ -40,10 +40,10 @@
 //! [`STATE_BYTES_MAX`] for each live member, whatever peers send.
 //!
 //! Deliberately absent: expiry by time (the writer deletes its keys), quorum reads, and signatures.
-//! Instead a node asks the owner of a state for what others say of it, if the two are connected. So
-//! nobody can forge what a leader reads of the voters. A node without a connection to the owner
-//! believes others, until the owner learns of a forged version and writes above it
-//! ([`PeerFault::ForgedVersion`]).
+//! Instead, when a third node reports a newer state, a node fetches it from the owner, if the two
+//! are connected. So nobody can forge what a leader reads of the voters. A node without a
+//! connection to the owner believes others, until the owner learns of a forged version and writes
+//! above it ([`PeerFault::ForgedVersion`]).
 
 mod message;
 mod state;

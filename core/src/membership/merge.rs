@@ -15,16 +15,17 @@
 //!    exception to I1: nobody else ever believed them.
 //! 3. Node 1 reports node 5 itself dead, with confirmations. Node 5 refutes that, by I3.
 //!
-//! The word of others does not end the boot of a member that this node is connected with and that
-//! answers: roles and votes would follow, and one liar can name any number of confirmers. An
+//! Reports from other members cannot end the boot of a connected member that still answers.
+//! Otherwise one liar could invent confirmations, and so move that member's roles and vote. An
 //! example: node 5 lies that node 2 has left, or runs in a newer boot. Node 1 notes that, and
 //! believes it when its connection to node 2 ends. Node 5 lies that node 2 is dead. Node 1 suspects
 //! node 2, asks it, and gets an answer (`suspicion`). Node 2 itself is believed at once.
 //!
-//! Lies can add up to an incarnation that is too far ahead for their victim to refute. The victim
-//! then sends its own entry, which replaces the belief although it is lower: the other exception to
-//! I1. Members refuse the lie from then on, because it is too far ahead for them, too. A node that
-//! has used up its refutations counts them from 0 again, and corrects the others in the same way.
+//! Repeated lies can raise a member's incarnation too far for it to refute. The member then sends
+//! its own entry, and receivers accept it although its incarnation is lower. This is the second
+//! exception to I1. Members refuse the lie from then on, because it is too far ahead for them, too.
+//! A node that has used up its refutations counts them from 0 again, and corrects the others in the
+//! same way.
 //!
 //! An address, a zone, being a witness and the levels known belong to a boot, and are fixed at its
 //! start: they are taken from a higher incarnation only, so that no two tables can disagree about

@@ -18,13 +18,13 @@
 //! 4. n1 answers with the members that it knew in part 9 before, in case n3 has missed one too.
 //!
 //! Invariants: I1 one comparison per probe period is opened at most. I2 an idle, converged cluster
-//! compares nothing. I3 a death in it is only a suspicion, as in any sync. I4 a page holds at most
-//! [`UPDATES_MAX`] updates and all but the last say `more`. I5 this node's own boot is on the first
-//! page of a full sync, so the receiver knows the sender.
+//! compares nothing. I3 a death that arrives in a sync counts only as a suspicion. I4 a page holds
+//! at most [`UPDATES_MAX`] updates and all but the last say `more`. I5 this node's own boot is on
+//! the first page of a full sync, so the receiver knows the sender.
 //!
-//! The dead and the departed have no part in a fingerprint, because each node forgets them at its
-//! own time; they travel with the part they belong to. So while a member is dead, a node asks for
-//! its part at the slowest pace of `Rejoin`: it may have left.
+//! Fingerprints omit dead and departed members, because nodes forget them at different times. A
+//! sync of their part still carries them. So a node keeps requesting the part of a dead member, at
+//! the slowest pace of `Rejoin`, to learn whether it has left.
 
 use alloc::vec::Vec;
 

@@ -18,10 +18,10 @@
 //! 2. n1 answers "I have applied entry 40, and the voters n1, n2 and n5 are not removed"
 //!    ([`AdmissionInfo`]). So an entry between 20 and 40 has admitted n5, and n4 accepts it.
 //!
-//! * I1: the rejected nodes are the removed ones, except the last committed voters and later ones.
-//!   But a node that catches up rejects no further node until it has applied what was committed
-//!   when it met the removal: one of those entries may admit the node again. Nor does it begin
-//!   to reject a node whose admission waits in its own log, as after a start from a snapshot.
+//! * I1: a node rejects the removed nodes, except the last committed voters and later ones. An
+//!   entry may admit a node again, so two cases delay a new rejection. A node that catches up first
+//!   applies all that was committed when it reached the removal. A node also waits while its log
+//!   holds an admission that it has not applied, as after a start from a snapshot.
 //! * I2: every `AddNode` is answered exactly once.
 //! * I3: only a voter that the own log names can end a rejection before the admission is applied.
 //!   Such a voter could as well claim to lead, and send the entry.

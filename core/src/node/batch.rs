@@ -6,9 +6,9 @@
 //!
 //! * I1. They reach consensus in the order in which they came, whatever else is proposed.
 //! * I2. A batch is flushed when it reaches the limits of one message. Raft splits any excess.
-//! * I3. A batch has no deadline while Raft lacks room for it and the oldest proposal is internal.
-//!   I1 and I2 still flush it. Placements of sessions follow each other without a pause, and would
-//!   otherwise keep all writes out of a small backlog.
+//! * I3. A batch requests no tick while Raft has no room for it and the oldest proposal is
+//!   internal. I1 and I2 still flush it. Otherwise back-to-back placements of sessions would fill a
+//!   small backlog, and starve the host's writes.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;

@@ -1,8 +1,8 @@
 //! The leader ends the drains and transaction epochs of former nodes, which would fill the log.
 //!
 //! The drain of a node that has left ends at once: a process that joins again would get no work. A
-//! dead node may only be cut off, so its drain ends only when half of the places are taken. So does
-//! the epoch of a coordinator of transactions, whose place a later coordinator can then take.
+//! dead node may only be cut off, so the leader ends its drain only when the table of drains is
+//! half full. The same rule ends the epoch of a dead coordinator, which frees its slot.
 
 use alloc::vec::Vec;
 

@@ -85,9 +85,7 @@ fn step(
     let proposed = outputs(fixture, millis, change).into_iter();
     let proposed = proposed.filter_map(|output| match output {
         Output::Propose(command) => Some(command),
-        Output::ConfirmRoles
-        | Output::AnnounceLease(_)
-        | Output::Notify(_) => None,
+        Output::ConfirmRoles | Output::AnnounceLease(_) | Output::Notify(_) => None,
     });
     proposed.collect()
 }

@@ -13,9 +13,9 @@
 //!    log that may have promised something: a leader demotes it, and n3 learns again.
 //!
 //! * I1. A node bootstraps only when every other initial voter has answered that it knows the id of
-//!   its log. A node that answers so was not bootstrapped when that log began: it either is new
-//!   itself at that moment, or bootstrapped with that very id. So whatever an earlier log of this
-//!   node has promised, it promised to nobody whose disk is still there.
+//!   its log. Such a voter had not bootstrapped when this log began: it is still new, or it
+//!   bootstrapped with this id. So no surviving log depends on a promise from an earlier log of
+//!   this node.
 //! * I2. An answer names the id it was asked about. One that was meant for an earlier log of this
 //!   node, and arrives late, proves nothing.
 //! * I3. A node that a cluster has removed gets no answer from it, only a rejection. That shows as

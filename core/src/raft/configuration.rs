@@ -22,7 +22,8 @@
 //! * I4. A node that becomes a voter holds almost the whole log already, so it delays no commit.
 //! * I5. A change begins only while a majority of the new voters is reachable, unless it is forced.
 //! * I6. A node becomes a voter only when its join or rebuild is durably over. Until then it
-//!   ignores elections and needs a leader to go on, which might not be elected without its vote.
+//!   ignores elections, and needs a leader to finish. As a voter, it could block the election of
+//!   that leader.
 //! * I7. A change begins only when a majority of the new voters has stored a recent entry, unless
 //!   it is forced, or only adds voters and leaves one to spare. Otherwise disks that failed in an
 //!   idle cluster could end the quorum for good.

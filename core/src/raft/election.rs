@@ -2,9 +2,9 @@
 //!
 //! A voter without a leader first asks whether it could win (pre-vote, which changes nothing
 //! anywhere), then takes a new term, votes for itself and, once that is durable, asks for votes
-//! (I2). Pre-vote alone keeps a leader that can send but not receive; check-quorum alone lets a
-//! node that receives nothing raise terms for ever. Together they are stable, so neither can be
-//! turned off.
+//! (I2). Without check-quorum, a leader that can send but not receive stays leader. Without
+//! pre-vote, a node that receives nothing raises the term for ever. Together they are stable, so
+//! neither can be turned off.
 //!
 //! Several voters may miss the leader at the same moment. While they ask whether they could win,
 //! the one with the older log gives way, or else the one with the higher id. If they split the vote
@@ -368,7 +368,7 @@ impl Raft {
         self.become_follower(now, term, None, Cause::HigherTerm(term));
     }
 
-    /// Adopts `term` and its leader. A leader or a candidate steps down.
+    /// Adopts `term` and its leader. Makes a leader or a candidate step down.
     pub(super) fn become_follower(
         &mut self,
         now: Time,

@@ -16,10 +16,10 @@
 //! * I2. It accepts another node if a voter that its log names says that this node votes, or if
 //!   more than half of the connected nodes do. The node itself is not asked: one liar is never
 //!   enough.
-//! * I3. A node whose log is older than the last change that the own log knows cannot tell, and one
-//!   without a log neither: they do not count.
-//! * I4. An empty log trusts the seeds through which its host joined like voters. Where nobody can
-//!   tell and the configuration names no voter, it takes the first leader.
+//! * I3. An answer does not count if its sender has no log, or a log that ends before the last
+//!   change of the voters that this node knows.
+//! * I4. A node with an empty log trusts its seeds as if they were voters. If no answer counts and
+//!   the configuration names no voter, it accepts the first leader.
 //! * I5. No message raises the term by more than [`TERM_LEAP_MAX`], from any sender. A node whose
 //!   own term is further ahead than that takes no part until it is rebuilt (`bootstrap`).
 //! * I6. A node without a vote cannot depose a leader. If its term is slightly higher, it was a

@@ -27,9 +27,9 @@
 //! * J3. Delays postpone a node's own campaign, not its vote for another node. Otherwise a follower
 //!   that paused seconds ago would keep a healthy one from replacing a leader that hangs.
 //! * J4. Delays do not extend the lease of a leader (`reads`).
-//! * J5. Late answers count only if the leader is new, its own disk is slow as well, or its
-//!   timeouts are extended already. Otherwise its own network may have failed, and it steps down
-//!   after the configured time. If all links are bad, its successor is new, and stays.
+//! * J5. Late answers extend a leader's timeouts only if it is new, its own disk is slow too, or
+//!   they are extended already. Otherwise its own network may have failed, so it steps down after
+//!   the configured time. If all links are slow, its successor counts as new and keeps leading.
 //! * J6. A slow sync of the own disk counts only while no leader is known. It makes no heartbeat
 //!   late, but a voter would otherwise campaign against a candidate that waits for its vote.
 

@@ -175,7 +175,8 @@ impl Raft {
         }
     }
 
-    /// The last entry that a read must see, at a leader that knows the latest commit index (I3).
+    /// The read index: the last entry that a read must see, at a leader that knows the latest
+    /// commit index (I3).
     fn read_index(&self, now: Time, reader: Reader) -> LogIndex {
         if let RaftState::Leader(state) = &self.state
             && let Reader::Peer(node, ask) = reader

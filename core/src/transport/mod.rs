@@ -6,12 +6,12 @@
 //! control, streams. [`Traffic`] is the session with those who wait for what was sent in it, and
 //! decides when to connect again. Their *owner*, `runtime` or the simulator, steps the same three.
 //!
-//! A message longer than [`Session::plain_bytes_max`] goes over a stream of its own
-//! ([`Traffic::open_stream`]). For any other message of a host:
+//! A one-way message longer than [`Session::plain_bytes_max`] goes over a stream of its own
+//! ([`Traffic::open_stream`]); a longer request is refused. For any other message of a host:
 //!
 //! | question | answer |
 //! |---|---|
-//! | Who splits a message into frames? | `SendQueue::push_message`, called by [`Session::submit`] |
+//! | Who splits a message into frames? | `SendQueue::push_message`, called from [`Traffic::submit`] |
 //! | Where does a frame wait? | in a `SendQueue`, until it is sent and then acknowledged |
 //! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
 //! | Who gets the next room? | the waiters, in order: [`Traffic::enqueue_waiter`] |
@@ -19,13 +19,13 @@
 //! | Who picks the next frame? | [`Link::transmit`], by priority and `CongestionWindow` |
 //! | Who puts a message together again? | `frame::reassemble` |
 //! | Who picks the connection? | `Session::attach` when one resumes, [`Link::release`] at its end |
-//! | Who retransmits? | `Session::move_to`, when the next connection takes over |
-//! | Who connects again? | the owner, to [`Traffic::address`], when [`Traffic::tick`] says so |
+//! | Who retransmits? | TCP; on a new connection the link, after `SendQueue::retransmit` |
+//! | Who connects again? | `redial`, to [`Traffic::address`], when [`Traffic::tick`] says so |
 //! | Who gives up? | see the next table |
 //! | Who tells the sender? | `Traffic`, with an [`Outcome`]; then `runtime/src/link/requests.rs` |
 //! | Who slows a sender down? | `SendWindow` and `ReceiveWindow`, per class and per stream |
 //!
-//! `Peer` is in `runtime/src/link/peer.rs`.
+//! `Peer` is in `runtime/src/link/peer.rs`; `redial` and `supervise` are in `connecting.rs` there.
 //!
 //! | who gives up | what | when |
 //! |---|---|---|
@@ -35,13 +35,14 @@
 //! | [`Traffic::tick`] | a request | its deadline passes |
 //! | [`Traffic::tick`] | a message | a connected peer never confirms it |
 //! | [`Traffic::on_dead`] | the requests that have left | the peer is declared dead |
-//! | `supervise` in `runtime/src/link/connecting.rs` | a peer | a non-member stays away |
+//! | `supervise` | a peer | a non-member stays away |
+//! | `supervise`, at [`Stall::Reconnect`] | a connection | two attempts get no acknowledgement |
 //! | [`Link::tick`] | a connection | nothing arrives within `idle_timeout` |
 //! | Linux, by `TCP_USER_TIMEOUT` | a connection | TCP retransmits in vain |
 //!
-//! The messages of nodes are in no session. They wait in the `Datagrams` of the link, and are lost
-//! with it. Without a connection they wait in the outbox of `node/links.rs`, for at most 1 s. Only
-//! their subsystem sends them again.
+//! The messages of membership, gossip, Raft and control are in no session. They wait in the
+//! `Datagrams` of the link, and are lost with it. Without a connection they wait in the outbox of
+//! `node/links.rs`, for at most 1 s. Only their subsystem sends them again.
 //!
 //! # Example
 //!
@@ -153,7 +154,8 @@ settings! {
 
 impl Config {
     /// Bytes of one session that the host may leave unread, in the four classes and in all streams
-    /// of unknown length: 41 MiB by default.
+    /// of unknown length: 41 MiB by default. Streams that open after others have grown their
+    /// windows can add as much as the four classes again.
     #[must_use]
     pub fn unread_bytes_max(&self) -> usize {
         let classes = self.credit_bytes.saturating_mul(Priority::ALL.len());

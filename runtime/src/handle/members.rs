@@ -196,9 +196,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// A node with a [state on disk](crate::StateOnDisk) first waits until all other members have
     /// that state on their disks.
     ///
-    /// After that wait, the leave continues even if the future is dropped, and another call waits
-    /// for the same leave. If it fails without a quorum, the node may drain until
-    /// [`end_drain`](Self::end_drain). A refused leave also ends a drain that began after it.
+    /// If the future is dropped during that wait, the node stays a member. Afterwards the leave
+    /// continues without the future, and another call waits for the same leave. If it fails without
+    /// a quorum, the node may drain until [`end_drain`](Self::end_drain). A refused leave also ends
+    /// a drain that began after it.
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::StillVotes` when no node could replace this voter within

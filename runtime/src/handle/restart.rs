@@ -42,8 +42,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Prepares this node to be stopped. It hands over leadership, roles and sessions, and the call
     /// waits until the host has answered the requests that it has then. Routing avoids the node,
     /// but requests that name it still arrive. It stays a member and keeps its vote. A restart or
-    /// [`end_drain`](Self::end_drain) ends the drain. If the future is dropped, the node keeps
-    /// draining but may keep its sessions: call it again.
+    /// [`end_drain`](Self::end_drain) ends the drain. If the future is dropped, the drain may have
+    /// begun, and the node may keep its sessions: call it again, or end the drain.
     ///
     /// Last, it waits for the transactions that the host has prepared or is preparing, for at most
     /// `membership.leave_timeout` and the rest of `timeout`. It succeeds even if they have not

@@ -482,8 +482,8 @@ impl<S: Runtime> HeldRole<S> {
     /// [`hand_over`](Self::hand_over). Dropping a `HeldRole` does not release the role.
     ///
     /// This node loses the role as soon as the call begins: [`acquired`](RoleHandle::acquired)
-    /// waits for a new epoch. After an error, or if the future is dropped, the node repeats the
-    /// release in the background.
+    /// waits for a new epoch. After an error, or if the future is dropped after its first poll, the
+    /// node repeats the release in the background. A future that is never polled releases nothing.
     ///
     /// # Errors
     /// As [`confirm_stopped`](RoleHandle::confirm_stopped).
@@ -495,8 +495,8 @@ impl<S: Runtime> HeldRole<S> {
     /// role has ended. Only a voter can do this; on a learner it fails, and releases the role.
     ///
     /// This node loses the role as soon as it proposes the move. If that fails, or the future is
-    /// dropped, the node [releases](Self::release) the role in the background, so it may go to
-    /// another node than `to`. The node keeps the role after [`Error::Unreachable`] and
+    /// dropped after that, the node [releases](Self::release) the role in the background, so it may
+    /// go to another node than `to`. The node keeps the role after [`Error::Unreachable`] and
     /// [`Error::TakesNoRole`]: see [`acquired`](RoleHandle::acquired).
     ///
     /// A role that is placed on the leader stays here until leadership has moved. If the future is

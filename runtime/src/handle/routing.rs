@@ -33,7 +33,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Chooses the node for an SQL query by the tables that it names. A write, or a query that
     /// cannot be analysed, goes to the owner of the tables. A read goes to one of the nodes that
     /// serve them ([`serve_tables`](Self::serve_tables)). A node that is known to be
-    /// [busy](Self::report_busy) gets only urgent queries.
+    /// [busy](Self::report_busy) gets only urgent queries. This node learns that from replies to
+    /// [`request_to`](Self::request_to); without those, `priority` has no effect.
     ///
     /// The query does not count as in flight on the chosen node. To have it counted, pass the
     /// result of [`request_for`](Self::request_for) to [`pick`](Self::pick). Dropping the future

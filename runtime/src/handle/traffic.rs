@@ -85,8 +85,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Sends many messages of one priority in order, at less cost than one by one. For a member,
-    /// `address` may be `None`. Resolves when the last of them is in the other host's inbox. If
-    /// the future is dropped, the first of them may arrive, or all.
+    /// `address` may be `None`. Resolves when the last of them is in the other host's inbox. If the
+    /// future is dropped, any prefix of them may arrive.
     ///
     /// # Errors
     /// As [`send`](Self::send): any of them may have arrived. None is sent if one is too long.
