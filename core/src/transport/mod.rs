@@ -11,7 +11,7 @@
 //!
 //! | question | answer |
 //! |---|---|
-//! | Who splits a message into frames? | `SendQueue::push_message`, called from [`Traffic::submit`] |
+//! | Who splits a message into frames? | `SendQueue::push_message`, from [`Traffic::submit`] |
 //! | Where does a frame wait? | in a `SendQueue`, until it is sent and then acknowledged |
 //! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
 //! | Who gets the next room? | the waiters, in order: [`Traffic::enqueue_waiter`] |
