@@ -40,6 +40,8 @@ type Held = HeldRole<TokioRuntime>;
 const TICK: Duration = Duration::from_millis(100);
 /// A standby may be away for this long before commits no longer count on it.
 const ABSENCE: Duration = Duration::from_secs(1);
+/// How long a switchover waits for the status of a standby that has just returned.
+const STATUS_DELAY: Duration = Duration::from_secs(1);
 /// How often the primary reports how far its standbys are.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A holder that cannot be promoted for this long offers the role to the last primary.
@@ -522,14 +524,14 @@ impl Node {
     }
 
     /// The successor for a switchover. The node that gave the order has found one, but gossip may
-    /// bring that standby's status here after the order.
+    /// bring that standby's status here after the order. The wait ends if PostgreSQL does.
     async fn await_successor(
         &self,
         wanted: Option<NodeId>,
         synchronous: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
         let since = Instant::now();
-        while since.elapsed() < ABSENCE {
+        while since.elapsed() < STATUS_DELAY && self.server.runs() {
             if let Ok(to) = self.choose_successor(self.me, wanted, synchronous).await {
                 return Some(to);
             }
