@@ -298,18 +298,23 @@ impl Membership {
         evidence: Evidence,
         has_confirmed: bool,
     ) {
-        let buddy = self.config.lifeguard.buddy;
-        let checks = buddy && self.is_connected(node);
-        let pause = if checks || buddy && has_confirmed {
+        let probe_timeout = self.config.probe_timeout;
+        let probes = if !self.config.lifeguard.buddy {
+            (None, None)
+        } else if self.is_connected(node) {
+            // The check has time for two probes.
             self.re_probe(node);
-            self.config.probe_timeout / if checks { 2 } else { 1 }
+            let check_until = now + self.health.stretch(probe_timeout);
+            (Some(now + probe_timeout / 2), Some(check_until))
+        } else if has_confirmed {
+            self.re_probe(node);
+            (Some(now + probe_timeout), None)
         } else {
             // A probe would cost every member a dial, so the confirmers get their time first.
-            timeout.with(evidence.confirmations.len()) - timeout.least / NON_CONFIRMER_FACTOR
+            let whole = timeout.with(evidence.confirmations.len());
+            let for_probes = timeout.least / NON_CONFIRMER_FACTOR;
+            (Some(now + (whole - for_probes)), None)
         };
-        let re_probe_at = buddy.then(|| now + pause);
-        let check_until = checks.then(|| now + self.health.stretch(self.config.probe_timeout));
-        let probes = (re_probe_at, check_until);
         self.suspicions.start(now, node, timeout, evidence, probes);
     }
 
