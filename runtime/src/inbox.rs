@@ -602,7 +602,7 @@ mod tests {
         let (inbox, messages) = test_inbox(&config());
         let client = Holder::Client(HolderName::new("billing").expect("a name"));
         let [first, second] = [(); 2].map(|()| inbox.usage(client.clone()));
-        let bytes_max = 2 * config().unread_bytes_max();
+        let bytes_max = config().unread_bytes_max();
         let part = Charge::new(&first, Quota::Parts, bytes_max);
         assert!(!second.is_exhausted());
         let another = Charge::new(&second, Quota::Parts, 1);

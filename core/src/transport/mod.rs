@@ -153,14 +153,16 @@ settings! {
 }
 
 impl Config {
-    /// Bytes of one session that the host may leave unread, in the four classes and in all streams
-    /// of unknown length: 41 MiB by default. Streams that open after others have grown their
-    /// windows can add as much as the four classes again.
+    /// Bytes of one sender that the host may leave unread, over all its sessions: 82 MiB by
+    /// default, the initial windows of two sessions. Flow control keeps one session below this,
+    /// also when the windows of its streams have grown.
     #[must_use]
     pub fn unread_bytes_max(&self) -> usize {
         let classes = self.credit_bytes.saturating_mul(Priority::ALL.len());
         let streams = usize::from(self.streams_max) * Limits::of(self).first_stream_window(false);
-        classes.saturating_add(streams.max(classes))
+        classes
+            .saturating_add(streams.max(classes))
+            .saturating_mul(2)
     }
 
     /// The size for the parts of a long transfer, or for a batch: `preferred`, unless that would

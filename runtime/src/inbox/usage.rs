@@ -40,7 +40,7 @@ pub(crate) enum Quota {
 
 impl Usage {
     pub(super) fn new(config: &Config) -> Usage {
-        let bytes_max = config.unread_bytes_max().saturating_mul(2);
+        let bytes_max = config.unread_bytes_max();
         Usage {
             bytes_max,
             replies_max: bytes_max.saturating_add(config.message_bytes_max),

@@ -488,7 +488,7 @@ mod tests {
             let (clock, services) = (Arc::new(|| Time::ZERO), services.clone());
             Peer::new(NodeId(0), external, &config, clock, usage.clone(), services)
         };
-        let count = 2 * config.unread_bytes_max() / size_of::<Peer>() + 1;
+        let count = config.unread_bytes_max() / size_of::<Peer>() + 1;
         let mut peers: Vec<_> = (0..count).map(connect).collect();
         assert!(usage.is_exhausted());
         peers.pop();

@@ -93,7 +93,7 @@ fn stream_windows_grow_within_a_common_bound() {
     assert!(unread[0] > config.credit_bytes / 2, "{unread:?}");
     assert!(unread[7] > 128 * 1024, "{unread:?}");
     let sum: usize = unread.iter().sum();
-    assert!(sum <= config.unread_bytes_max() / 2, "{unread:?}");
+    assert!(sum <= 4 * config.credit_bytes, "{unread:?}");
 }
 
 #[test]
