@@ -160,7 +160,7 @@ impl Cluster {
         };
         if self.down.insert(node) {
             lock(&machine.node_fixture.client).manager = None;
-            lock(&self.record).crashes += 1;
+            lock(&self.record).failures += 1;
             lock(&self.record).sends.on_crash(node);
             Handle::current().kill(machine.handle.id());
         }
@@ -179,6 +179,7 @@ impl Cluster {
     pub fn pause(&mut self, node: u64, fault: usize) {
         if let Some(machine) = self.machine(node) {
             self.paused.insert(node, fault);
+            lock(&self.record).failures += 1;
             Handle::current().pause(machine);
         }
     }
@@ -199,6 +200,16 @@ impl Cluster {
             self.cuts.entry((from, to)).or_default().insert(fault);
             NetSim::current().clog_link(a, b);
         }
+    }
+
+    /// Counts the closed directions as the failure of one node if all touch it, else of two.
+    pub fn count_cuts(&self) {
+        let touch = |node: &u64| {
+            self.cuts
+                .keys()
+                .all(|(from, to)| from == node || to == node)
+        };
+        lock(&self.record).failures += if self.nodes().iter().any(touch) { 1 } else { 2 };
     }
 
     /// Opens one direction.

@@ -48,6 +48,7 @@ fn apply_fault(
             for (from, to) in pairs(cluster, links) {
                 cluster.close(from, to, number);
             }
+            cluster.count_cuts();
         }
         Fault::Heal(links) if *links == NetworkLinks::default() => cluster.heal_all(),
         Fault::Heal(links) => {
@@ -160,5 +161,6 @@ fn partition(cluster: &mut Cluster, groups: &[Vec<PartitionMember>], number: usi
             cluster.close(a, b, number);
         }
     }
+    cluster.count_cuts();
     Some(())
 }

@@ -23,7 +23,7 @@ use crate::runtime::ClusterNetworkManager;
 /// The longest message. The inbox has room for two of them from one sender.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// A slow reader pauses for at most this long.
-const PAUSE_MAX: Duration = Duration::from_secs(3);
+pub const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// A cancelled send is dropped after at most this long.
 const CANCEL_MAX: Duration = Duration::from_millis(20);
 

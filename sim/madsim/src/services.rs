@@ -129,7 +129,7 @@ pub async fn count(client: u64, hosts: Vec<NodeFixture>, interval: Duration) {
                 (session, request) = (Some(id), request + 1);
             }
             Ok(Err(Error::SessionLost { .. })) => {
-                lock(&host.record).lost(client);
+                lock(&host.record).lost(client, host.nodes);
                 (session, request) = (None, 1);
             }
             // It is tried again elsewhere.

@@ -28,8 +28,9 @@ pub struct Record {
     leaders: BTreeMap<Term, NodeId>,
     /// Writes refused for their epoch.
     refused: u64,
-    /// The number of crashes so far. A session must survive a single one.
-    pub crashes: u64,
+    /// How often a node has crashed, was paused or was cut off. A session must survive that once,
+    /// unless there is no second node for its backup.
+    pub failures: u64,
     /// Requests that sessions counted.
     counted: u64,
     /// Whether each transaction was committed.
@@ -52,7 +53,7 @@ impl Record {
             events: 0,
             leaders: BTreeMap::new(),
             refused: 0,
-            crashes: 0,
+            failures: 0,
             counted: 0,
             transactions: BTreeMap::new(),
             transfers: BTreeMap::new(),
@@ -116,13 +117,10 @@ impl Record {
     }
 
     /// A session is lost.
-    pub fn lost(&mut self, client: u64) {
+    pub fn lost(&mut self, client: u64, nodes: u64) {
         self.trace(&format!("client {client} lost its session"));
-        if self.crashes < 2 {
-            let text = format!(
-                "the session of client {client} is lost after {} crashes",
-                self.crashes
-            );
+        if self.failures < nodes.min(2) {
+            let text = format!("the session of client {client} is lost, although a copy was left");
             self.violate("sessions_go_on", text);
         }
     }
@@ -247,6 +245,10 @@ type Found = Vec<(&'static str, String)>;
 
 async fn check_sends(plan: &Plan, cluster: &Cluster, found: &mut Found) {
     found.extend(member::lock(&cluster.record).sends.violation());
+    if plan.workload.senders.is_some() {
+        // A slow reader may not yet have taken a message that its sender has given up.
+        madsim::time::sleep(senders::PAUSE_MAX).await;
+    }
     for node in cluster.nodes() {
         if let Some(host) = cluster.node_fixture(node).filter(|it| it.senders.is_some())
             && let Some(manager) = cluster.manager(node)
@@ -270,7 +272,11 @@ fn check_expectations(plan: &Plan, cluster: &Cluster, acknowledged: u64, found: 
             Count::Leaders => leaders,
             Count::Acknowledged => acknowledged,
             Count::Stale => refused,
-            Count::Terms | Count::Lost | Count::Suspicions | Count::Deaths | Count::SessionsLost => {
+            Count::Terms
+            | Count::Lost
+            | Count::Suspicions
+            | Count::Deaths
+            | Count::SessionsLost => {
                 unreachable!("refused before the run")
             }
         };
