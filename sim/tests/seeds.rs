@@ -288,6 +288,32 @@ fn node_that_was_isolated_uses_no_relay_a_second_after_the_heal() {
     }
 }
 
+#[test]
+fn paused_relay_forwards_nothing() {
+    let text = "nodes 3\nat 1s transfer leadership to n1\nat 2s cut n1 <-> n2\n\
+                expect route n1 n2 through n3 by 15s\nat 15s pause n3 for 900ms\nend at 20s";
+    let report = des::run(
+        &Plan::from_text("t", text).expect("a plan"),
+        Options::default(),
+    );
+    assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
+    assert!(report.marks.has(Mark::QuorumLost));
+}
+
+#[test]
+fn transfer_behind_a_backlog_may_outlast_the_proposal_timeout() {
+    let mut text = "nodes 3\nconfig control.proposal_timeout 1s\nnetwork bandwidth 60kB/s\n\
+                    clients none\nzombies none\nat 3s transfer leadership to n1\n"
+        .to_string();
+    let (key, value) = ("k".repeat(100), "v".repeat(200));
+    for ms in (4000..5100).step_by(20) {
+        text += &format!("at {ms}ms ask n1 write {key} {value}\n").repeat(25);
+    }
+    text += "at 5110ms transfer leadership to n2\nend at 9s";
+    let plan = Plan::from_text("t", &text).expect("a plan");
+    assert_eq!(des::run(&plan, Options::default()).violation, None);
+}
+
 /// n4 asks a relay while n5 still has the direct connection.
 #[test]
 fn both_ends_report_a_relay_when_one_notices_the_cut_later() {

@@ -84,8 +84,8 @@ use snapshot::Compaction;
 pub use snapshot::{Assembly, SNAPSHOT_BYTES_MAX, Snapshot, SnapshotMeta, SnapshotPart};
 pub(crate) use storage::RECORD_BYTES;
 pub use storage::{Record, Recovered};
-pub use transfer::Members;
 use transfer::Transfer;
+pub use transfer::{BACKLOG_WAIT_MAX, Members};
 
 use crate::id::{LogIndex, NodeId, Term, Ticket};
 use crate::id_map::IdSet;

@@ -34,8 +34,8 @@ use super::{
 use crate::id::NodeId;
 use crate::time::{Deadline, Time, Wake};
 
-/// A backlog extends a transfer up to this (I3).
-const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(8);
+/// A backlog of long entries extends a leadership transfer up to this.
+pub const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// A leadership transfer under way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

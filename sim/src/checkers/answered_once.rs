@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::id::{NodeId, Ticket};
 use quorate_core::node::{Command, Config};
+use quorate_core::raft::BACKLOG_WAIT_MAX;
 
 use super::Verdict;
 use super::bounds::{Extra, ns};
@@ -12,14 +13,14 @@ use super::bounds::{Extra, ns};
 /// How much longer than a proposal a command may take, by its own timeout.
 #[must_use]
 pub fn longer_ns(command: &Command, config: &Config) -> u64 {
+    let election = config.raft.election_timeout_max;
     let timeout = if let Command::Leave = command {
         // One timeout to hand over the vote, and one to announce the leave.
         config.membership.leave_timeout * 2
-    } else if let Command::ReadLatest { .. }
-    | Command::ConfirmRead
-    | Command::TransferLeadership { .. } = command
-    {
-        config.raft.election_timeout_max * 5
+    } else if let Command::ReadLatest { .. } | Command::ConfirmRead = command {
+        election * 5
+    } else if let Command::TransferLeadership { .. } = command {
+        (election * 5).max(BACKLOG_WAIT_MAX + election)
     } else {
         return 0;
     };

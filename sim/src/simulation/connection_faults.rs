@@ -93,6 +93,13 @@ impl Simulation {
         }
     }
 
+    /// Delivers the segments that a relay held back while it was paused.
+    pub(super) fn release_relayed_by(&mut self, relay: usize) {
+        for (conn, end) in self.ends_where(|it, _| it.relay == Some(relay)) {
+            self.queue.push(self.now, Due::Arrived { conn, end });
+        }
+    }
+
     /// Delivers the segments that a healed cut held back, after a retransmission delay.
     pub(super) fn release_held(&mut self) {
         let is_cut = |(from, to)| self.network.is_cut(from, to);

@@ -56,7 +56,7 @@ impl Simulation {
             let is_open = |to: &usize| {
                 let there = self.network.is_blocked(hops(from, Some(relay), *to));
                 let back = self.network.is_blocked(hops(*to, Some(relay), from));
-                let up = [relay, *to].iter().all(|host| self.hosts[*host].is_up());
+                let up = self.hosts[relay].is_active() && self.hosts[*to].is_up();
                 up && !there && !back
             };
             if let Some(to) = listener.filter(is_open) {
@@ -275,13 +275,15 @@ impl Simulation {
         self.queue.push(at, Due::Arrived { conn, end: 1 - end });
     }
 
-    /// Delivers the next segment that has arrived at an end, unless the link is cut or stalled.
+    /// Delivers the next segment that has arrived at an end, unless the link is cut or stalled, or
+    /// its relay is paused.
     pub(super) fn take_segment(&mut self, conn: usize, end: usize) -> Option<()> {
         let state = self.conns[conn].as_mut()?;
         let path = state.hops(1 - end);
+        let is_held = state.relay.is_some_and(|it| self.hosts[it].paused);
         let pipe = &mut state.pipes[1 - end];
         let has_arrived = pipe.segments.front().is_some_and(|(at, _)| *at <= self.now);
-        if !has_arrived || self.network.is_blocked(path) {
+        if !has_arrived || is_held || self.network.is_blocked(path) {
             return None;
         }
         let (_, segment) = pipe.segments.pop_front()?;

@@ -237,6 +237,7 @@ impl Simulation {
         for due in backlog {
             self.queue.push(self.now, due);
         }
+        self.release_relayed_by(host);
         for (ticket, command) in std::mem::take(&mut self.hosts[host].commands) {
             self.command(host, ticket, command);
         }
