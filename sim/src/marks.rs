@@ -116,6 +116,8 @@ marks! {
     StaleEpochRefused => "stale-epoch-refused",
     /// A role moved off a holder that was gone.
     RoleMoved => "role-moved",
+    /// A rolling restart gave a node its turn.
+    RestartTurn => "restart-turn",
     /// The feature level was raised by hand.
     LevelRaised => "level-raised",
     /// The feature level was to be raised by hand, and was not.

@@ -296,8 +296,9 @@ fn add_latency(plan: &mut Plan, node: u64, others: Vec<Who>, random: &mut Random
     plan.link_profiles.push((links, change));
 }
 
-/// Sometimes has nodes drain, pause placement, and report their fitness for roles, during the
-/// faults. Now and then the faults or the calm last for minutes, so that slow timers fire as well.
+/// Sometimes has nodes drain, pause placement, report their fitness for roles, and restart one by
+/// one, during the faults. Now and then the faults or the calm last for minutes, so that slow
+/// timers fire as well.
 fn add_maintenance(plan: &mut Plan, permille: u16) {
     let (random, nodes) = (&mut Feature::Maintenance.random(plan), initial_nodes(plan));
     if !(1..=7).contains(&nodes.len()) || !random.chance(permille) {
@@ -326,7 +327,6 @@ fn add_maintenance(plan: &mut Plan, permille: u16) {
             plan.schedule(last.min(at + random.below(4_000)), Fault::Ask(who, undo));
         }
     }
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
     if random.chance(100) {
         let longer = ms(random.within(30_000..=120_000));
         plan.end = plan.end.plus(longer);
@@ -334,6 +334,11 @@ fn add_maintenance(plan: &mut Plan, permille: u16) {
             plan.heal = plan.heal.map(|heal| heal.plus(longer));
         }
     }
+    if random.chance(400) {
+        let restart = Fault::Ask(Who::LEADER, NodeCommand::RollingRestart);
+        plan.schedule(random.within(1_000..=last), restart);
+    }
+    plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
 /// Sometimes puts the nodes of a cluster with learners into zones, between which votes then move.

@@ -261,6 +261,7 @@ impl Simulation {
     /// turn in a rolling restart.
     fn observe_role(&mut self, index: LogIndex, command: &Command) {
         if let Command::Placement(PlacementCommand::RestartNode { plan, peer }) = command {
+            self.marks.hit(Mark::RestartTurn);
             // A restarting node gives up its roles.
             self.checkers.roles_stay.gone(*peer);
             return verify!(self: restarts_take_turns.turn(*plan, *peer));
