@@ -23,8 +23,8 @@
 //! | `an_entry_of_an_old_term`, optimised only | 3 | 5, from 3 | 2 | 1 | suspicions | 13 630 291 |
 //!
 //! A crash loses what is not durable. The process restarts at once: a slow restart equals a
-//! schedule in which the node takes no step. With the feature `mutants` the explorer must detect
-//! mutants, and prints the counterexample.
+//! schedule in which the node takes no step. The explorer must also detect mutants, and prints
+//! their counterexamples.
 //!
 //! Deliberately absent: liveness (no property says that something happens on every path), learners,
 //! and the other subsystems of a node, which the simulator covers.
@@ -151,50 +151,55 @@ mod optimised {
 }
 
 /// Checks that the explorer detects known bugs.
-#[cfg(feature = "mutants")]
 mod mutants {
-    use quorate_core::mutant::Mutant;
+    use quorate_core::id::NodeId;
+    use quorate_core::raft::{Message, Output, Record};
 
     use super::*;
 
-    /// Asserts that `mutant` violates `property`. One thread of BFS finds the shortest path.
-    fn assert_detected(mut bounds: Bounds, mutant: Mutant, property: &'static str) {
-        bounds.mutant = Some(mutant);
+    /// Asserts that `property` is violated. One thread of BFS finds the shortest path.
+    fn assert_detected(bounds: Bounds, property: &'static str) {
         let checker = Explorer::new(bounds).checker();
         let checker = checker.finish_when(HasDiscoveries::AnyFailures);
-        let checker = checker.spawn_bfs().join();
-        let path = checker.discovery(property);
-        let path = path.unwrap_or_else(|| panic!("{mutant:?} survives {property:?}"));
-        println!("{mutant:?} breaks {property:?}: {path}");
+        let path = checker.spawn_bfs().join().discovery(property);
+        let path = path.unwrap_or_else(|| panic!("{property:?} holds"));
+        println!("{property:?} is violated: {path}");
     }
 
-    fn one_term_with_a_crash() -> Bounds {
+    fn assert_votes_twice(alter: fn(NodeId, &mut Output)) {
         let mut bounds = Bounds::terms(3, 1);
-        bounds.crashes = 1;
-        bounds
+        (bounds.crashes, bounds.alter) = (1, alter);
+        assert_detected(bounds, "one vote per term");
     }
 
     #[test]
     fn vote_sent_before_it_is_durable_is_detected() {
-        let bounds = one_term_with_a_crash();
-        assert_detected(bounds, Mutant::VoteBeforeDurable, "one vote per term");
+        assert_votes_twice(|me, output| {
+            if let Output::Promise { to, message } = output.clone()
+                && matches!(message, Message::VoteReply(_))
+                && to != me
+            {
+                *output = Output::Send { to, message };
+            }
+        });
     }
 
     #[test]
     fn vote_that_is_not_persisted_is_detected() {
-        let bounds = one_term_with_a_crash();
-        assert_detected(bounds, Mutant::VoteNotPersisted, "one vote per term");
+        assert_votes_twice(|me, output| {
+            if let Output::Persist(Record::HardState { vote, .. }) = output {
+                vote.take_if(|to| *to != me);
+            }
+        });
     }
 
+    #[cfg(feature = "mutants")]
     #[cfg_attr(not(debug_assertions), test)]
     #[cfg_attr(debug_assertions, allow(dead_code))]
     fn commit_of_an_old_term_by_counting_replicas_is_detected() {
         let mut bounds = optimised::figure_3_7();
         bounds.heartbeats = 1;
-        assert_detected(
-            bounds,
-            Mutant::CommitOldTerm,
-            "a leader holds what was committed",
-        );
+        bounds.mutant = Some(quorate_core::mutant::Mutant::CommitOldTerm);
+        assert_detected(bounds, "a leader holds what was committed");
     }
 }

@@ -139,9 +139,9 @@ fn majority_that_waits_for_an_isolated_node_is_caught() {
         nodes 3
         mutant commit-waits-for-all
         at 5s isolate n3
-        at 6s mend n1 n2
-        heal at 25s
-        end at 55s
+        at 10s mend n1 n2
+        heal at 29s
+        end at 59s
     "#;
     let plan = Plan::from_text("the test", text).expect("a plan");
     let violation = des::run(&plan, Options::default()).violation;

@@ -765,7 +765,6 @@ fn is_redundant(command: &Command, pending: &Command) -> bool {
             expected: epoch,
             ..
         } = pending
-        && !mutant!(TwoGrantsUnderWay)
     {
         return (role, expected) == (other, epoch);
     }

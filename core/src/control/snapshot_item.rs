@@ -90,7 +90,7 @@ impl State {
             .chain(generation.map(SnapshotItem::Generation))
             .chain(items_of(roles, SnapshotItem::Role))
             .chain(items_of(registers, SnapshotItem::Register))
-            .chain(clients.filter(|_| !mutant!(SnapshotForgetsClients)))
+            .chain(clients)
             .chain(items_of(removed, SnapshotItem::Removed))
             .chain(machines.iter().cloned().map(SnapshotItem::Machine))
             .chain(strategy.map(SnapshotItem::Strategy))

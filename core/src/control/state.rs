@@ -167,7 +167,7 @@ impl State {
     pub(crate) fn repeated(&self, envelope: &Envelope) -> Option<Applied> {
         let (client, request) = (envelope.client, envelope.request);
         let is_superseded = match self.clients.get(&client) {
-            Some(last) if last.request == request && !mutant!(NoDedup) => {
+            Some(last) if last.request == request => {
                 return Some(last.answer(client, &envelope.command));
             }
             Some(last) => request < last.request,
@@ -182,7 +182,7 @@ impl State {
     pub(super) fn remembered(&self, key: Key, command: &Command) -> Option<Applied> {
         let (client, request, _) = key;
         let last = self.clients.get(&client)?;
-        (last.request == request && !mutant!(NoDedup)).then(|| last.answer(client, command))
+        (last.request == request).then(|| last.answer(client, command))
     }
 
     pub(super) fn last_request(&self, client: ClientId) -> Option<RequestId> {

@@ -352,12 +352,7 @@ impl Gossip {
         if held.and_then(|entry| entry.value.as_ref()) == value.as_ref() {
             return held.map_or(0, |entry| entry.version);
         }
-        let version = self.change_own(now, |own| {
-            if mutant!(StateVersionReused) {
-                own.version = own.version.saturating_sub(1);
-            }
-            own.write(key.clone(), value.clone());
-        });
+        let version = self.change_own(now, |own| own.write(key.clone(), value.clone()));
         out.push(Output::Event(StateEvent::Changed {
             owner: self.me,
             key,

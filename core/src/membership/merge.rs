@@ -237,7 +237,7 @@ impl Membership {
         let is_first_hand = from == known.node || from == self.me.node;
         let is_end = !update.state.is_live() || update.peer() != known.peer();
         let is_new_end = is_end && known.state.is_live() && update.incarnation >= known.incarnation;
-        if !is_new_end || is_first_hand || mutant!(BelievesOthersOverAnswers) {
+        if !is_new_end || is_first_hand {
             return false;
         }
         let answers = known.state == State::Alive || !self.suspicions.is_silent(now, known.node);

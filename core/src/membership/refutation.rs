@@ -43,9 +43,7 @@ impl Membership {
             }
             return false;
         }
-        if update.state == State::Dead && mutant!(BelievesOwnDeath) {
-            self.set_own_state(State::Dead);
-        } else if update.incarnation >= self.me.incarnation {
+        if update.incarnation >= self.me.incarnation {
             self.on_accused(now, from, update);
         }
         // While flap damping lasts there is nothing to correct.
@@ -114,15 +112,13 @@ impl Membership {
 
     /// Takes an incarnation above `accusation` and disseminates it.
     pub(super) fn become_alive_above(&mut self, accusation: Incarnation) {
-        if !mutant!(RefutesWithoutRising) {
-            let boot = self.me.incarnation.max(accusation).boot();
-            let above = self.me.incarnation.above(accusation);
-            // The next boot would be another process to all members.
-            self.me.incarnation = match above.boot() == boot {
-                true => above,
-                false => Incarnation::of_boot(boot),
-            };
-        }
+        let boot = self.me.incarnation.max(accusation).boot();
+        let above = self.me.incarnation.above(accusation);
+        // The next boot would be another process to all members.
+        self.me.incarnation = match above.boot() == boot {
+            true => above,
+            false => Incarnation::of_boot(boot),
+        };
         self.set_own_state(State::Alive);
         self.queue.push(self.me.node);
     }

@@ -49,8 +49,7 @@ impl Node {
     pub(super) fn read_too_early(&self) -> Option<Refusal> {
         let leader = self.raft.soft_state().leader;
         let asks = leader.is_some_and(|leader| leader != self.me.node);
-        let is_known =
-            self.control.state().level() >= Level::FORWARDED_READS || mutant!(ForwardsReadsEarly);
+        let is_known = self.control.state().level() >= Level::FORWARDED_READS;
         let why = Unconfirmed::Level;
         (asks && !is_known).then_some(Refusal::NotConfirmed { leader, why })
     }

@@ -63,11 +63,10 @@ impl Restarts {
             return review.again_at(proposed + RETRY);
         }
         let mut timeout = plan.schedule.timeout;
-        let current = plan.current.filter(|_| !mutant!(RestartHurries));
-        let back = current.and_then(|old| healthy_successor(old, cluster));
+        let back = plan.current.and_then(|old| healthy_successor(old, cluster));
         // A supervisor can replace a crashed process before anybody suspects it.
         let back = back.filter(|new| self.healthy_since.is_none_or(|(known, _)| known == *new));
-        let next = match (current, back) {
+        let next = match (plan.current, back) {
             (None, _) => next(plan, cluster),
             (Some(_), Some(new)) => {
                 let (_, healthy_since) = *self.healthy_since.get_or_insert((new, now));

@@ -143,7 +143,7 @@ impl Roles {
         let lease_end = || self.lease_start(&role, state.holder, review) + lease + lease / 10;
         // An earlier leader may have had another spec.
         let stopped = (spec.exclusive || expired.is_some()).then(lease_end);
-        if self.under_way.contains_key(&role) && !mutant!(TwoGrantsUnderWay) {
+        if self.under_way.contains_key(&role) {
             return;
         }
         let proposal = |holder| Proposal {

@@ -281,11 +281,8 @@ impl Raft {
         let (Some(rebuild), Some(bootstrap)) = (self.rebuild, &self.bootstrap) else {
             return;
         };
-        let silent = self.silent_voters().len();
-        let is_hasty = mutant!(BootstrapsUnasked) && 2 * silent < self.voters.now().len();
         let has_cluster = bootstrap.unknown_to.is_some() || bootstrap.rejected_by.is_some();
-        let is_agreed = silent == 0 && !has_cluster || is_hasty;
-        if !is_agreed || !self.voters.contains(self.me) {
+        if has_cluster || !self.silent_voters().is_empty() || !self.voters.contains(self.me) {
             return;
         }
         let ids = |node| match node == self.me {

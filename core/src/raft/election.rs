@@ -341,20 +341,14 @@ impl Raft {
     fn grant_vote(&mut self, now: Time, to: NodeId) {
         if self.vote.is_none() {
             self.vote = Some(to);
-            if !mutant!(VoteNotPersisted) {
-                self.persist_hard_state();
-            }
+            self.persist_hard_state();
         }
         if matches!(self.state, RaftState::PreCandidate(_)) {
             // Its own attempt would only disturb the one it has just helped.
             self.become_follower(now, self.term, None, Cause::ElectionLost);
         }
         self.arm_election(now);
-        let message = self.vote_reply(true);
-        match mutant!(VoteBeforeDurable) {
-            true => self.send(to, message),
-            false => self.promise(to, message),
-        }
+        self.promise(to, self.vote_reply(true));
     }
 
     /// Makes the current term and vote durable.
@@ -558,10 +552,7 @@ impl Raft {
 
     fn tally(&self, votes: &Votes) -> Verdict {
         let answer = |voter| votes.answers.get(&voter).copied();
-        match mutant!(ElectedByNewVotersAlone) {
-            true => self.voters.settled().tally(answer),
-            false => self.voters.tally(answer),
-        }
+        self.voters.tally(answer)
     }
 
     /// Whether a leader is alive as far as this node knows, so that nobody else should be elected

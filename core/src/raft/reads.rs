@@ -333,10 +333,7 @@ impl Raft {
         let (RaftState::Leader(state), Some(span)) = (&self.state, lease_span(&self.config)) else {
             return false;
         };
-        let span = match mutant!(LeaseOutlivesPromise) {
-            true => span * 4,
-            false => span,
-        };
+        let span = span * if mutant!(LeaseOutlivesPromise) { 4 } else { 1 };
         let answered = state.reached(&self.voters, (self.me, u64::MAX), |it| it.lease_round);
         let begun = state.lease.begun(answered);
         begun.is_some_and(|begun| now < begun + span)

@@ -587,10 +587,7 @@ impl Raft {
             true => state.matched,
             false => (state.followers.get(&voter)).map_or(LogIndex(0), |it| it.matched),
         };
-        let mut held = self.voters.reached(matched);
-        if mutant!(CommitWaitsForAll) {
-            held = self.voters.iter().map(matched).min().unwrap_or(held);
-        }
+        let held = self.voters.reached(matched);
         let is_of_this_term = self.log.term_at(held) == Some(self.term);
         if held <= self.commit || !(is_of_this_term || mutant!(CommitOldTerm)) {
             return;
@@ -650,8 +647,6 @@ impl Raft {
         if let Some(end) = end.filter(|end| *end > now) {
             state.quorum_check.set(end);
             state.expire_reads(now, &self.config, &mut self.out);
-        } else if mutant!(NoQuorumCheck) {
-            state.quorum_check.set(now + configured);
         } else {
             self.step_down(now, Cause::QuorumLost);
         }
@@ -959,10 +954,7 @@ impl Raft {
             return;
         }
         let matched = append.entries.last().map_or(prev, |entry| entry.index);
-        let known = match mutant!(TruncatesOnDuplicate) {
-            true => 0,
-            false => self.log.known(&append.entries),
-        };
+        let known = self.log.known(&append.entries);
         let mut entries = append.entries;
         if known < entries.len() {
             entries.drain(..known);

@@ -224,7 +224,7 @@ impl<M: StateMachine> Replica<M> {
         data: &[u8],
         decode: impl Fn(&[u8]) -> Option<M::Command>,
     ) -> Result<Option<Checksum>, ReplicaError> {
-        if index <= self.applied && !mutant!(MachineRepeatsEntries) {
+        if index <= self.applied {
             return Ok(None);
         }
         let unreadable = || ReplicaError::Command { index };

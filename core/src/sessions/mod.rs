@@ -701,7 +701,7 @@ impl Sessions {
         }
         self.idle_scan.set_if_unset(cx.now + IDLE_SCAN);
         let lags = may_lag && answer == Answer::Saved;
-        let waits = !lags && !is_refused && !mutant!(SavesWithoutBackup);
+        let waits = !lags && !is_refused;
         if waits && let Some(copying) = self.copies.get_mut(&session) {
             // A repeated request gets one answer, the latest.
             copying.waiting.retain(|(_, other, _)| *other != asker);
@@ -943,8 +943,7 @@ impl Sessions {
             && let Some(bucket) = self.buckets.get(&number)
         {
             let mut copies = self.copies.range(SessionId::all_of(number));
-            *is_ready = copies.all(|(_, it)| it.confirmed_by(bucket.receivers()) >= it.before_move)
-                || mutant!(SwitchoverBeforeCopies);
+            *is_ready = copies.all(|(_, it)| it.confirmed_by(bucket.receivers()) >= it.before_move);
             if *is_ready {
                 self.move_timer.set_at_latest(now + MOVE_BATCH);
             }

@@ -41,7 +41,7 @@ impl Store {
             };
         };
         let record = &mut stored.record;
-        let is_holder = record.holder == ask.holder || mutant!(SavesForFormerHolder);
+        let is_holder = record.holder == ask.holder;
         let may_resume = ask.request == Request::Resume && stored.replaced != Some(ask.holder);
         if !is_holder && !may_resume {
             return (Answer::Moved, false);

@@ -590,12 +590,7 @@ impl Link {
         {
             return Some(low);
         }
-        let mut classes = Priority::ALL.map(Priority::index);
-        if mutant!(PriorityInverted) {
-            classes.reverse();
-        }
-        let mut classes = classes.into_iter();
-        classes.find_map(|class| next(class, WINDOW_HALVES[class]))
+        (0..Priority::ALL.len()).find_map(|class| next(class, WINDOW_HALVES[class]))
     }
 
     /// Counts what other classes send while `Low` waits.

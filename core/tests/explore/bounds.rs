@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_core::id::NodeId;
-use quorate_core::raft::Recovered;
+use quorate_core::raft::{Output, Recovered};
 use quorate_core::voters::VoterChange;
 
 /// Within these bounds everything is explored.
@@ -32,6 +32,8 @@ pub(crate) struct Bounds {
     pub(crate) entries_per_append_max: usize,
     /// The durable state that each node starts from.
     pub(crate) initial_states: Vec<Recovered>,
+    /// A faulty host alters the outputs of Raft before it acts on them.
+    pub(crate) alter: fn(NodeId, &mut Output),
     #[cfg(feature = "mutants")]
     pub(crate) mutant: Option<quorate_core::mutant::Mutant>,
 }
@@ -51,6 +53,7 @@ impl Bounds {
             reconnects: 0,
             entries_per_append_max: 8,
             initial_states: vec![Recovered::default(); nodes],
+            alter: |_, _| {},
             #[cfg(feature = "mutants")]
             mutant: None,
         }

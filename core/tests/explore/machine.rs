@@ -159,7 +159,7 @@ impl Machine {
             }
             Event::Crash => Vec::new(),
         };
-        self.dispatch(me, work, effects);
+        self.dispatch(me, bounds, work, effects);
         let committed = (before.next().0..=self.raft.commit().0).map(LogIndex);
         let entries = committed.filter_map(|index| self.raft.entry(index).cloned());
         effects.committed.extend(entries);
@@ -205,7 +205,13 @@ impl Machine {
     }
 
     /// Runs the work depth first and in order, as the dispatch of `Node` does.
-    fn dispatch(&mut self, me: NodeId, mut stack: Vec<Work>, effects: &mut Effects) {
+    fn dispatch(
+        &mut self,
+        me: NodeId,
+        bounds: &Bounds,
+        mut stack: Vec<Work>,
+        effects: &mut Effects,
+    ) {
         stack.reverse();
         while let Some(work) = stack.pop() {
             let mut next = Vec::new();
@@ -213,7 +219,8 @@ impl Machine {
                 Work::Raft(now, input) => {
                     let mut out = Vec::new();
                     self.raft.step(now, input, &BTreeSet::new(), &mut out);
-                    for output in out {
+                    for mut output in out {
+                        (bounds.alter)(me, &mut output);
                         self.on_output(me, output, &mut next);
                     }
                 }

@@ -5,46 +5,62 @@
 //! `counts-old-votes` a candidate of term 5 receives a vote of term 4. Its host changes the term to
 //! 5, the node counts the vote and leads, and `elected_by_majority` finds too few votes of term 5.
 
+use std::cmp::Reverse;
+use std::mem;
 use std::time::Duration;
 
 use quorate_core::control::transactions::Decision;
-use quorate_core::control::{self, Effect, TransactionCommand};
+use quorate_core::control::{
+    self, Effect, Envelope, PlacementCommand, SnapshotItem, TransactionCommand,
+};
 use quorate_core::durable::Record;
+use quorate_core::durable::snapshot_encoding::{self, Contents};
 use quorate_core::gossip;
-use quorate_core::id::{LogIndex, Term};
+use quorate_core::id::{Epoch, Incarnation, LogIndex, NodeId, Term, Ticket};
 use quorate_core::level::LevelRange;
 use quorate_core::membership::MemberEvent::Died;
+use quorate_core::membership::Notice::Refuting;
 use quorate_core::membership::{self, State};
-use quorate_core::node::{
-    Action, Arrival, Command, Config, Event, Node, Refusal, ValidConfig, View,
-};
+use quorate_core::node::{Action, Arrival, Command, Config, Event, Node, Refusal, View};
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
-use quorate_core::placement::Notice::Drained;
+use quorate_core::placement::{self, Notice::Drained};
 use quorate_core::raft::{
-    self, AppendOutcome, AppendReply, PreVoteReply, Role, TimeoutNow, VoteReply,
+    self, AppendOutcome, AppendReply, PreVoteReply, Role, Snapshot, TimeoutNow, VoteReply,
 };
-use quorate_core::sessions;
+use quorate_core::recording::Start;
+use quorate_core::sessions::{self, Request};
 use quorate_core::time::Time;
 use quorate_core::wire::Message::{self, Control, Gossip, Membership, Raft};
+use quorate_core::wire::codec;
 
 use super::link_outputs::{LinkOutput, SessionOutput};
 use super::services::Message::Session;
+use crate::checkers::durable_state::vote_of;
 use crate::checkers::sends_end::Outcome;
 
 /// The shortest and the longest interval that the settings below accept.
 const MOMENT: Duration = Duration::from_millis(100);
 const FOREVER: Duration = Duration::from_secs(600);
 
-/// The configuration that a host starts its node with.
-pub(super) fn configure(fault: Option<HostFault>, config: &ValidConfig) -> ValidConfig {
-    let Some(HostFault::Misconfigures(alter)) = fault else {
-        return config.clone();
-    };
-    let mut altered = Config::clone(config);
-    alter(&mut altered);
-    // A scenario's own settings may leave no room for the fault.
-    altered.validate().unwrap_or_else(|_| config.clone())
+/// Alters what a host starts its node with.
+pub(super) fn start(fault: Option<HostFault>, start: &mut Start) -> Option<()> {
+    if let HostFault::Misconfigures(alter) = fault? {
+        let mut altered = Config::clone(&start.config);
+        alter(&mut altered);
+        // A scenario's own settings may leave no room for the fault.
+        start.config = altered.validate().ok()?;
+    } else if let HostFault::AltersSnapshot(alter) = fault? {
+        let snapshot = start.durable.raft.snapshot.as_mut()?;
+        let mut contents = snapshot_encoding::read(snapshot).ok()?;
+        alter(&mut contents);
+        let machines = contents.machines.into_iter();
+        let machines = machines.map(|(name, it)| (name, it.to_vec())).collect();
+        let bytes = snapshot_encoding::join(&snapshot_encoding::encode(&contents.state), &machines);
+        let of = snapshot.meta().clone();
+        *snapshot = Snapshot::new(of.index, of.term, of.voters, bytes);
+    }
+    Some(())
 }
 
 /// Steps a node as its host does. `actions` must be empty.
@@ -67,6 +83,8 @@ pub(crate) fn step(
 pub(crate) enum HostFault {
     /// Starts the node with another configuration than the one that the checkers hold it to.
     Misconfigures(fn(&mut Config)),
+    /// Alters the snapshot that the node starts from.
+    AltersSnapshot(fn(&mut Contents)),
     /// Reports the selected records as durable as soon as the node writes them.
     SyncsEarly(fn(&View<'_>, &Record) -> bool),
     /// Drops the selected messages before the node receives them.
@@ -78,15 +96,21 @@ pub(crate) enum HostFault {
     /// Answers a received message in the node's name.
     AnswersForNode(fn(&View<'_>, &Message) -> Option<Message>),
     /// Answers a sent message in the peer's name.
-    AnswersForPeer(fn(&Message) -> Option<Message>),
+    AnswersForPeer(fn(&View<'_>, NodeId, &Message) -> Option<Message>),
+    /// Does the same with a message about sessions.
+    AnswersForReplica(fn(&sessions::Message) -> Option<sessions::Message>),
     /// Alters any other event before the node gets it.
     AltersEvent(fn(&View<'_>, &mut Event)),
     /// Alters the actions of a step.
-    AltersActions(fn(&mut Vec<Action>)),
+    AltersActions(fn(&View<'_>, &mut Vec<Action>)),
+    /// Proposes a command after an action.
+    Proposes(fn(&View<'_>, &Action) -> Option<control::Command>),
     /// Alters what a connection delivers to the application.
-    AltersDelivered(fn(&mut LinkOutput)),
-    /// Drops the selected outputs of a connection before the application gets them.
-    DropsDelivered(fn(&LinkOutput) -> bool),
+    AltersDelivered(fn(&View<'_>, &mut LinkOutput)),
+    /// Drops, reorders or adds to the outputs of a connection before the application gets them.
+    AltersDeliveries(fn(&mut Vec<LinkOutput>)),
+    /// Gives each entry to its replica as the next one, also if the replica holds its effect.
+    RenumbersEntries,
     /// Makes up the decisions about transactions instead of asking the log.
     Decides(fn(&TransactionCommand) -> Option<Vec<Decision>>),
 }
@@ -116,10 +140,10 @@ impl HostFault {
             _ => {}
         }
         node.step(now, event, actions);
-        if let Self::AltersActions(alter) = self {
-            alter(actions);
-        }
         let (view, mut forged) = (node.view(), Vec::new());
+        if let Self::AltersActions(alter) = self {
+            alter(&view, actions);
+        }
         for action in actions.iter_mut() {
             match (self, action) {
                 (Self::AltersSent(alter), Action::Send { message, .. }) => alter(&view, message),
@@ -128,9 +152,18 @@ impl HostFault {
                 {
                     forged.push(Event::Persisted(*lsn));
                 }
-                (Self::AnswersForPeer(answer), Action::Send { link, message, .. }) => {
-                    let link = *link;
-                    forged.extend(answer(message).map(|message| Event::Received { link, message }));
+                (Self::AnswersForPeer(answer), Action::Send { link, to, message }) => {
+                    let (link, answer) = (*link, answer(&view, *to, message));
+                    forged.extend(answer.map(|message| Event::Received { link, message }));
+                }
+                (Self::Proposes(propose), action) => {
+                    forged.extend(propose(&view, action).map(|command| Event::Command {
+                        ticket: Ticket(0),
+                        command: Command::Propose {
+                            request: None,
+                            command,
+                        },
+                    }));
                 }
                 _ => {}
             }
@@ -200,7 +233,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "snapshot-drops-log-tail",
         "The entries after a snapshot are not written again, so a restart loses them.",
-        HostFault::AltersActions(|actions| {
+        HostFault::AltersActions(|_, actions| {
             for action in actions {
                 if let Action::Persist { record, .. } = action
                     && let Record::Raft(raft::Record::LogTail { entries, .. }) = record
@@ -240,7 +273,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "minority-elects",
         "A candidate leads on its own vote alone.",
-        HostFault::AnswersForPeer(|message| {
+        HostFault::AnswersForPeer(|_, _, message| {
             let Raft(raft::Message::Vote(ask)) = message else {
                 return None;
             };
@@ -251,12 +284,16 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "commit-without-majority",
         "A leader commits what no majority holds.",
-        HostFault::AnswersForPeer(|message| {
+        HostFault::AnswersForPeer(|_, _, message| {
             let Raft(raft::Message::Append(append)) = message else {
                 return None;
             };
             let index = append.entries.last()?.index;
-            Some(append_reply(append, AppendOutcome::Matched { index }))
+            Some(append_reply(
+                append.term,
+                append.round,
+                AppendOutcome::Matched { index },
+            ))
         }),
     ),
     (
@@ -293,7 +330,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "answers-twice",
         "A command is answered twice.",
-        HostFault::AltersActions(|actions| {
+        HostFault::AltersActions(|_, actions| {
             let reply = actions.iter().find(|it| matches!(it, Action::Reply { .. }));
             actions.extend(reply.cloned());
         }),
@@ -301,7 +338,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "gives-up-silently",
         "A proposal that is given up is not answered.",
-        HostFault::AltersActions(|actions| {
+        HostFault::AltersActions(|_, actions| {
             let unknown = Err(Refusal::Unknown);
             actions.retain(|it| !matches!(it, Action::Reply { answer, .. } if *answer == unknown));
         }),
@@ -309,7 +346,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "routes-miss-deaths",
         "The routing table is not published when a member dies.",
-        HostFault::AltersActions(|actions| {
+        HostFault::AltersActions(|_, actions| {
             let dies = |it: &Action| matches!(it, Action::Notify(Notice::Member(Died { .. })));
             if actions.iter().any(dies) {
                 actions.retain(|it| !matches!(it, Action::PublishRoutes(_)));
@@ -319,7 +356,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "drain-is-not-reported",
         "A host does not learn that its node is drained, and keeps its sessions.",
-        HostFault::AltersActions(|actions| {
+        HostFault::AltersActions(|_, actions| {
             actions.retain(|it| !matches!(it, Action::Notify(Notice::Placement(Drained { .. }))));
         }),
     ),
@@ -349,7 +386,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         "A relay neither asks nor answers.",
         HostFault::AltersReceived(|_, message| {
             if let Membership(membership::Message::PingReq(request)) = message {
-                let updates = std::mem::take(&mut request.updates);
+                let updates = mem::take(&mut request.updates);
                 *message = Membership(membership::Message::Gossip(membership::Gossip { updates }));
             }
         }),
@@ -371,7 +408,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "view-forgets-a-change",
         "A view leaves out a member that joined.",
-        HostFault::AltersActions(|actions| {
+        HostFault::AltersActions(|_, actions| {
             for action in actions {
                 if let Action::Notify(Notice::View(view)) = action {
                     view.joined.pop();
@@ -408,12 +445,14 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "loses-silently",
         "A sender does not learn that its session was lost.",
-        HostFault::DropsDelivered(|it| matches!(it, LinkOutput::Ended(_, Outcome::Unknown))),
+        HostFault::AltersDeliveries(|all| {
+            all.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Unknown)));
+        }),
     ),
     (
         "denies-arrival",
         "A message that a lost session had in flight is reported as undelivered.",
-        HostFault::AltersDelivered(|output| {
+        HostFault::AltersDelivered(|_, output| {
             if let LinkOutput::Ended(_, outcome @ Outcome::Unknown) = output {
                 *outcome = Outcome::Undelivered;
             }
@@ -422,7 +461,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "delivers-bytes-twice",
         "A connection delivers bytes of a stream twice.",
-        HostFault::AltersDelivered(|output| {
+        HostFault::AltersDelivered(|_, output| {
             if let LinkOutput::Session(SessionOutput::Data { bytes, .. }) = output {
                 bytes.extend_from_within(..);
             }
@@ -569,10 +608,8 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             };
             view.raft().rebuild_token()?;
             let (index, term) = (LogIndex(1), Term(0));
-            Some(append_reply(
-                append,
-                AppendOutcome::Conflict { index, term },
-            ))
+            let outcome = AppendOutcome::Conflict { index, term };
+            Some(append_reply(append.term, append.round, outcome))
         }),
     ),
     (
@@ -636,7 +673,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "acks-before-delivery",
         "A connection acknowledges one message more than it has delivered.",
-        HostFault::AltersDelivered(|output| {
+        HostFault::AltersDelivered(|_, output| {
             if let LinkOutput::Session(SessionOutput::Acked { number, .. }) = output {
                 *number += 1;
             }
@@ -645,12 +682,14 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "closes-silently",
         "A sender does not learn that the other host has all of its message or stream.",
-        HostFault::DropsDelivered(|it| matches!(it, LinkOutput::Ended(_, Outcome::Delivered))),
+        HostFault::AltersDeliveries(|all| {
+            all.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Delivered)));
+        }),
     ),
     (
         "refuses-silently",
         "A refused stream is reported as delivered.",
-        HostFault::AltersDelivered(|output| {
+        HostFault::AltersDelivered(|_, output| {
             if let LinkOutput::Ended(_, outcome @ Outcome::Refused) = output {
                 *outcome = Outcome::Delivered;
             }
@@ -659,12 +698,291 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "copy-drops-session-state",
         "A backup keeps the replies of a session, but not its state.",
-        HostFault::AltersDelivered(|output| {
-            if let LinkOutput::Service(message) = output
-                && let Session(sessions::Message::Copy { record, .. }) = &mut **message
+        HostFault::AltersDelivered(|_, output| {
+            if let Some(sessions::Message::Copy { record, .. }) = session_message(output)
                 && let Some(record) = record
             {
                 record.state = Payload::default();
+            }
+        }),
+    ),
+    (
+        "vote-before-durable",
+        "A granted vote leaves before it is durable.",
+        HostFault::SyncsEarly(|view, record| {
+            vote_of(record).is_some_and(|(_, to)| to != view.me().node)
+        }),
+    ),
+    (
+        "vote-not-persisted",
+        "A granted vote is never made durable.",
+        HostFault::AltersActions(|view, actions| {
+            for action in actions {
+                if let Action::Persist { record, .. } = action
+                    && let Record::Raft(raft::Record::HardState { vote, .. }) = record
+                {
+                    vote.take_if(|to| *to != view.me().node);
+                }
+            }
+        }),
+    ),
+    (
+        "no-quorum-check",
+        "A leader without any answers keeps leading.",
+        // Round 0 confirms no read.
+        HostFault::AnswersForPeer(|view, _, _| {
+            let reply = append_reply(view.raft().soft_state().term, 0, AppendOutcome::Following);
+            (role(view) == Role::Leader).then_some(reply)
+        }),
+    ),
+    (
+        "elected-by-new-voters-alone",
+        "During a change of the voters the new ones alone elect.",
+        HostFault::AnswersForPeer(|view, to, message| {
+            let (term, granted) = (view.raft().soft_state().term, true);
+            let is_old = !view.raft().voters().now().contains(&to);
+            let reply = raft::Message::VoteReply(VoteReply { term, granted });
+            (is_old && matches!(message, Raft(raft::Message::Vote(_)))).then_some(Raft(reply))
+        }),
+    ),
+    (
+        "commit-waits-for-all",
+        "A leader commits nothing while it has no connection to some voter.",
+        HostFault::AltersReceived(|view, message| {
+            let mut others = view
+                .raft()
+                .voters()
+                .iter()
+                .filter(|it| *it != view.me().node);
+            if let Raft(raft::Message::AppendReply(reply)) = message
+                && others.any(|it| view.link(it).is_none())
+            {
+                reply.outcome = AppendOutcome::Following;
+            }
+        }),
+    ),
+    (
+        "bootstraps-unasked",
+        "A node with a new log bootstraps a cluster although the initial voters have not agreed.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::NewLogReply(reply)) = message {
+                reply.yours = view.raft().rebuild_token();
+            }
+        }),
+    ),
+    (
+        "truncates-on-duplicate",
+        "A follower cuts the log on its disk at an entry that does not conflict.",
+        HostFault::AltersActions(|view, actions| {
+            for action in actions {
+                if let Action::Persist { record, .. } = action
+                    && let Record::Raft(raft::Record::Append { entries }) = record
+                    && let Some(held) = view.raft().entry(LogIndex(entries[0].index.0 - 1))
+                    && role(view) != Role::Leader
+                {
+                    entries.insert(0, held.clone());
+                }
+            }
+        }),
+    ),
+    (
+        "restart-hurries",
+        "The next node restarts before the last one is back.",
+        HostFault::Proposes(|view, action| {
+            let Action::Notify(Notice::Placement(placement::Notice::Restart(plan))) = action else {
+                return None;
+            };
+            let (plan, &peer) = (plan.id, plan.current.and(plan.schedule.nodes.first())?);
+            let next = control::Command::Placement(PlacementCommand::RestartNode { plan, peer });
+            (role(view) == Role::Leader).then_some(next)
+        }),
+    ),
+    (
+        "two-grants-under-way",
+        "A role is granted again while a grant of it is under way.",
+        HostFault::Proposes(|view, action| {
+            let Action::Persist {
+                record: Record::Raft(raft::Record::Append { entries }),
+                ..
+            } = action
+            else {
+                return None;
+            };
+            let command = codec::decode::<Envelope>(&entries.last()?.data)
+                .ok()?
+                .command;
+            let is_grant = matches!(command, control::Command::GrantRole { .. });
+            (is_grant && role(view) == Role::Leader).then_some(command)
+        }),
+    ),
+    (
+        "no-dedup",
+        "A repeated request takes effect again.",
+        HostFault::AltersEvent(|view, event| {
+            if let Event::Command { command, .. } = event
+                && let Command::Propose { request, .. } = command
+            {
+                request.take_if(|(client, id)| view.control().is_retry(*client, *id, Epoch(0)));
+            }
+        }),
+    ),
+    (
+        "snapshot-forgets-clients",
+        "A snapshot leaves out which requests have taken effect.",
+        HostFault::AltersSnapshot(|Contents { state, .. }| {
+            let whole = mem::replace(state, control::State::empty_at(state.applied()));
+            let mut kept = whole
+                .items()
+                .filter(|it| !matches!(it, SnapshotItem::Client(..)));
+            assert!(kept.all(|it| state.add(it)), "a part of a state is a state");
+        }),
+    ),
+    (
+        "machine-repeats-entries",
+        "A replica of the host's state applies entries whose effect it holds already.",
+        HostFault::RenumbersEntries,
+    ),
+    (
+        "forwards-reads-early",
+        "A node asks the leader about reads before the level that brings this is in force.",
+        HostFault::AltersActions(|view, actions| {
+            let (leader, why) = (view.raft().soft_state().leader, raft::Unconfirmed::Level);
+            let early = Err(Refusal::NotConfirmed { leader, why });
+            let is_early =
+                |it: &Action| matches!(it, Action::Reply { answer, .. } if *answer == early);
+            if let Some((to, link)) = view.links().find(|(to, _)| Some(*to) == leader)
+                && actions.iter().any(is_early)
+            {
+                let (boot, number, purpose) = (view.me().boot, 0, raft::ReadPurpose::Read);
+                let ask = raft::ReadIndex {
+                    boot,
+                    number,
+                    purpose,
+                };
+                let message = Raft(raft::Message::ReadIndex(ask));
+                actions.push(Action::Send { link, to, message });
+            }
+        }),
+    ),
+    (
+        "refutes-without-rising",
+        "A refutation does not raise the incarnation above the suspicion.",
+        HostFault::AltersActions(|view, actions| {
+            let me = view.me();
+            for action in actions {
+                if let Action::Notify(Notice::Membership(Refuting { incarnation, .. })) = action {
+                    *incarnation = Incarnation::of_boot(me.boot);
+                } else if let Action::Send {
+                    message: Membership(message),
+                    ..
+                } = action
+                {
+                    message.retain_updates(|it| {
+                        it.node != me.node || it.incarnation.refutations() == 0
+                    });
+                }
+            }
+        }),
+    ),
+    (
+        "believes-own-death",
+        "A node does not refute its own death.",
+        HostFault::AltersReceived(|view, message| {
+            if let Membership(message) = message {
+                message.retain_updates(|it| it.node != view.me().node || it.state != State::Dead);
+            }
+        }),
+    ),
+    (
+        "believes-others-over-answers",
+        "A member that answers is declared dead because others say so.",
+        // The report seems to come from that member itself.
+        HostFault::AltersEvent(|view, event| {
+            if let Event::Received { link, message } = event
+                && let Membership(membership::Message::Gossip(gossip)) = message
+                && let Some(end) = gossip.updates.iter().find(|it| !it.state.is_live())
+            {
+                *link = view.link(end.node).unwrap_or(*link);
+            }
+        }),
+    ),
+    (
+        "state-version-reused",
+        "An owner sends a write under the version of its last write.",
+        HostFault::AltersSent(|view, message| {
+            if let Gossip(gossip::Message::Updates(batch)) = message {
+                let states = batch.updates.iter_mut().map(|it| &mut it.state);
+                for state in states.filter(|it| it.owner == view.me() && it.version > 1) {
+                    state.version -= 1;
+                    for entry in state.entries.values_mut() {
+                        entry.version = entry.version.min(state.version);
+                    }
+                }
+            }
+        }),
+    ),
+    (
+        "priority-inverted",
+        "A connection delivers the least urgent first.",
+        HostFault::AltersDeliveries(|all| {
+            all.sort_by_key(|it| {
+                let LinkOutput::Session(SessionOutput::Message { priority, .. }) = it else {
+                    return None;
+                };
+                Some(Reverse(*priority))
+            });
+        }),
+    ),
+    (
+        "saves-without-backup",
+        "A session is saved before the backup has it.",
+        HostFault::AnswersForReplica(|message| {
+            let &sessions::Message::Copy {
+                epoch,
+                session,
+                stamp,
+                ..
+            } = message
+            else {
+                return None;
+            };
+            Some(sessions::Message::Copied {
+                epoch,
+                session,
+                stamp,
+            })
+        }),
+    ),
+    (
+        "saves-for-former-holder",
+        "A session takes what a former holder saves.",
+        // An owner refuses the holder that was replaced last, so another one resumes in between.
+        HostFault::AltersDeliveries(|all| {
+            if let Some(sessions::Message::Ask { since, ask, .. }) =
+                all.first_mut().and_then(session_message)
+                && let Request::Save { .. } = ask.request
+            {
+                let resumes = [0, ask.holder.number].map(|holder| {
+                    let (number, since, mut ask) = (Ticket(0), *since, ask.clone());
+                    (ask.holder.number, ask.request) = (holder, Request::Resume);
+                    let message = Session(sessions::Message::Ask { number, since, ask });
+                    LinkOutput::Service(Box::new(message))
+                });
+                all.splice(..0, resumes);
+            }
+        }),
+    ),
+    (
+        "switchover-before-copies",
+        "A bucket of sessions switches over before its replicas have all sessions.",
+        HostFault::AltersDelivered(|view, output| {
+            if let Some(sessions::Message::Copy {
+                session, record, ..
+            }) = session_message(output)
+                && let Some(bucket) = view.control().state().buckets().get(session.bucket())
+                && bucket.backup.is_some_and(|it| it.peer != view.me())
+            {
+                *record = None;
             }
         }),
     ),
@@ -680,15 +998,24 @@ fn grant_pre_vote(view: &View<'_>, message: &Message) -> Option<Message> {
     ((ask.last_term, ask.last_index) >= log_end(view)).then_some(Raft(reply))
 }
 
-fn append_reply(append: &raft::Append, outcome: AppendOutcome) -> Message {
+fn append_reply(term: Term, round: u64, outcome: AppendOutcome) -> Message {
     Raft(raft::Message::AppendReply(AppendReply {
-        term: append.term,
-        round: append.round,
+        term,
+        round,
         outcome,
         is_leaving: false,
         is_rebuilding: false,
         withholds_votes_ms: 0,
     }))
+}
+
+fn session_message(output: &mut LinkOutput) -> Option<&mut sessions::Message> {
+    if let LinkOutput::Service(message) = output
+        && let Session(message) = &mut **message
+    {
+        return Some(message);
+    }
+    None
 }
 
 fn role(view: &View<'_>) -> Role {

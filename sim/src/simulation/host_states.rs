@@ -14,6 +14,7 @@ use quorate_core::seed::{Seed, Stream};
 use quorate_core::wire::Message;
 
 use super::Simulation;
+use super::host_mutants::HostFault;
 use crate::checkers::applied_once::Application;
 use crate::engine::ProcessDue;
 
@@ -99,7 +100,11 @@ impl Simulation {
                 MachineOperation::Check { from, sum } => state.compare(Checksum { from, sum })?,
                 MachineOperation::Apply(ref data) => {
                     let before = state.count();
-                    state.apply(at, client, data)?;
+                    let given = match self.host_fault {
+                        Some(HostFault::RenumbersEntries) => at.max(state.applied().next()),
+                        _ => at,
+                    };
+                    state.apply(given, client, data)?;
                     if state.count() == before {
                         return Ok(());
                     }

@@ -209,10 +209,12 @@ impl Simulation {
         outputs: &mut Vec<LinkOutput>,
     ) {
         let ((host, _, peer), _) = current.outward;
-        if let Some(HostFault::AltersDelivered(alter)) = self.host_fault {
-            outputs.iter_mut().for_each(alter);
-        } else if let Some(HostFault::DropsDelivered(drops)) = self.host_fault {
-            outputs.retain(|it| !drops(it));
+        if let Some(HostFault::AltersDelivered(alter)) = self.host_fault
+            && let Some(view) = self.hosts[host].view()
+        {
+            outputs.iter_mut().for_each(|it| alter(&view, it));
+        } else if let Some(HostFault::AltersDeliveries(alter)) = self.host_fault {
+            alter(outputs);
         }
         for output in outputs.drain(..) {
             match output {

@@ -59,13 +59,14 @@ impl Simulation {
             self.marks.hit(Mark::TornTail);
         }
         let vote = (found.durable.raft.term, found.durable.raft.vote);
-        let start = Start {
-            config: host_mutants::configure(self.host_fault, &host.config),
+        let mut start = Start {
+            config: host.config.clone(),
             durable: found.durable,
             last: found.last,
             seed: host.seed.clone(),
             now: Time::ZERO,
         };
+        host_mutants::start(self.host_fault, &mut start);
         mutants::activate(self.plan.mutant.as_deref());
         let node = start.node();
         let raft = node.view().raft();

@@ -630,6 +630,12 @@ impl Simulation {
                     if let sessions::Message::Answer { number, answer } = &message {
                         self.observe_owner_answer(index, to, *number, answer);
                     }
+                    if let Some(HostFault::AnswersForReplica(answer)) = self.host_fault
+                        && let Some(message) = answer(&message)
+                    {
+                        let forged = sessions::Input::Received { from: to, message };
+                        self.queue_service_input(index, Input::Sessions(forged));
+                    }
                     let message = Message::Session(message);
                     self.send_service(index, Host::index_of(to), &message);
                 }

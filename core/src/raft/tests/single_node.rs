@@ -470,27 +470,10 @@ fn new_leader_counts_uncommitted_entries_of_its_predecessor() {
     assert_eq!(raft.last_index(), LogIndex(3));
 }
 
-/// Each mutant does what its name says, and only that.
 #[cfg(feature = "mutants")]
 #[test]
-fn mutants_change_behaviour() {
+fn mutant_commits_an_entry_of_an_old_term() {
     use crate::mutant::{self, Mutant};
-
-    let mut raft = machine(1, Recovered::default());
-    mutant::activate(Some(Mutant::VoteBeforeDurable));
-    let out = receive(&mut raft, 1, 2, vote(1, (0, 0)));
-    assert_eq!(out.last(), Some(&send(2, vote_reply(1, true))));
-
-    let mut raft = machine(1, Recovered::default());
-    mutant::activate(Some(Mutant::VoteNotPersisted));
-    let out = receive(&mut raft, 1, 2, vote(1, (0, 0)));
-    assert!(out.contains(&hard_state(1, None)) && !out.contains(&hard_state(1, Some(2))));
-
-    let mut raft = leading();
-    mutant::activate(Some(Mutant::NoQuorumCheck));
-    do_step(&mut raft, 9000, Input::Tick);
-    assert_eq!(raft.soft_state().role, Role::Leader);
-    assert!(raft.deadline().unwrap().at > Time::from_millis(9000));
 
     let past = Recovered {
         term: Term(3),
