@@ -87,6 +87,8 @@ pub(crate) enum HostFault {
     AltersSnapshot(fn(&mut Contents)),
     /// Reports the selected records as durable as soon as the node writes them.
     SyncsEarly(fn(&View<'_>, &Record) -> bool),
+    /// Alters a record that Raft writes.
+    AltersWritten(fn(&View<'_>, &mut raft::Record)),
     /// Drops the selected messages before the node receives them.
     DropsReceived(fn(&Message) -> bool),
     /// Alters a message before the node receives it.
@@ -99,7 +101,7 @@ pub(crate) enum HostFault {
     AnswersForPeer(fn(&View<'_>, NodeId, &Message) -> Option<Message>),
     /// Does the same with a message about sessions.
     AnswersForReplica(fn(&sessions::Message) -> Option<sessions::Message>),
-    /// Alters any other event before the node gets it.
+    /// Alters an event before the node gets it.
     AltersEvent(fn(&View<'_>, &mut Event)),
     /// Alters the actions of a step.
     AltersActions(fn(&View<'_>, &mut Vec<Action>)),
@@ -147,6 +149,13 @@ impl HostFault {
         for action in actions.iter_mut() {
             match (self, action) {
                 (Self::AltersSent(alter), Action::Send { message, .. }) => alter(&view, message),
+                (
+                    Self::AltersWritten(alter),
+                    Action::Persist {
+                        record: Record::Raft(it),
+                        ..
+                    },
+                ) => alter(&view, it),
                 (Self::SyncsEarly(is_early), Action::Persist { lsn, record })
                     if is_early(&view, record) =>
                 {
@@ -176,6 +185,7 @@ impl HostFault {
 
 /// The name of each mutant, what is wrong with it, and how the host causes that.
 pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
+    // Durability.
     (
         "speaks-before-boot",
         "A process sends messages before its start is durable.",
@@ -185,6 +195,22 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         "gate-opens-early",
         "Promises do not wait for the disk.",
         HostFault::SyncsEarly(|view, _| view.is_started()),
+    ),
+    (
+        "vote-before-durable",
+        "A granted vote leaves before it is durable.",
+        HostFault::SyncsEarly(|view, record| {
+            vote_of(record).is_some_and(|(_, to)| to != view.me().node)
+        }),
+    ),
+    (
+        "vote-not-persisted",
+        "A granted vote is never made durable.",
+        HostFault::AltersWritten(|view, record| {
+            if let raft::Record::HardState { vote, .. } = record {
+                vote.take_if(|to| *to != view.me().node);
+            }
+        }),
     ),
     (
         "lead-before-vote-durable",
@@ -201,6 +227,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         "A follower acknowledges entries before they are durable.",
         HostFault::SyncsEarly(|view, record| is_append(record) && role(view) != Role::Leader),
     ),
+    // Elections and leadership.
     (
         "vote-ignores-log",
         "A vote is given to a log that lacks entries.",
@@ -231,19 +258,6 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
-        "snapshot-drops-log-tail",
-        "The entries after a snapshot are not written again, so a restart loses them.",
-        HostFault::AltersActions(|_, actions| {
-            for action in actions {
-                if let Action::Persist { record, .. } = action
-                    && let Record::Raft(raft::Record::LogTail { entries, .. }) = record
-                {
-                    entries.clear();
-                }
-            }
-        }),
-    ),
-    (
         "vote-ignores-leader",
         "A vote is given despite contact with a leader.",
         HostFault::AltersReceived(|_, message| {
@@ -253,20 +267,30 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
+        "pre-vote-ignores-leader",
+        "A pre-vote is given despite contact with a leader.",
+        HostFault::AnswersForNode(|view, message| {
+            grant_pre_vote(view, message).filter(|_| role(view) == Role::Follower)
+        }),
+    ),
+    (
+        "vote-twice",
+        "A candidate votes for its rival, too.",
+        HostFault::AnswersForNode(|view, message| {
+            let (Raft(raft::Message::Vote(ask)), Role::Candidate) = (message, role(view)) else {
+                return None;
+            };
+            let (term, granted) = (view.raft().soft_state().term, true);
+            let reply = raft::Message::VoteReply(VoteReply { term, granted });
+            (ask.term == term).then_some(Raft(reply))
+        }),
+    ),
+    (
         "counts-old-votes",
         "Votes given in an earlier term count.",
         HostFault::AltersReceived(|view, message| {
             if let Raft(raft::Message::VoteReply(reply)) = message {
                 reply.term = reply.term.max(view.raft().soft_state().term);
-            }
-        }),
-    ),
-    (
-        "higher-term-ignored",
-        "A leader ignores the higher term in an answer to its entries.",
-        HostFault::AltersReceived(|view, message| {
-            if let Raft(raft::Message::AppendReply(reply)) = message {
-                reply.term = reply.term.min(view.raft().soft_state().term);
             }
         }),
     ),
@@ -281,6 +305,82 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             Some(Raft(raft::Message::VoteReply(VoteReply { term, granted })))
         }),
     ),
+    (
+        "elected-by-new-voters-alone",
+        "During a change of the voters the new ones alone elect.",
+        HostFault::AnswersForPeer(|view, to, message| {
+            let (term, granted) = (view.raft().soft_state().term, true);
+            let is_old = !view.raft().voters().now().contains(&to);
+            let reply = raft::Message::VoteReply(VoteReply { term, granted });
+            (is_old && matches!(message, Raft(raft::Message::Vote(_)))).then_some(Raft(reply))
+        }),
+    ),
+    (
+        "higher-term-ignored",
+        "A leader ignores the higher term in an answer to its entries.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::AppendReply(reply)) = message {
+                reply.term = reply.term.min(view.raft().soft_state().term);
+            }
+        }),
+    ),
+    (
+        "no-quorum-check",
+        "A leader without any answers keeps leading.",
+        // Round 0 confirms no read.
+        HostFault::AnswersForPeer(|view, _, _| {
+            let reply = append_reply(view.raft().soft_state().term, 0, AppendOutcome::Following);
+            (role(view) == Role::Leader).then_some(reply)
+        }),
+    ),
+    (
+        "transfers-to-unprepared-target",
+        "A leader transfers leadership to a target that lacks entries.",
+        HostFault::AnswersForNode(|view, message| {
+            let (Raft(raft::Message::AppendReply(reply)), Role::Leader) = (message, role(view))
+            else {
+                return None;
+            };
+            let call = raft::Message::TimeoutNow(TimeoutNow { term: reply.term });
+            matches!(reply.outcome, AppendOutcome::Conflict { .. }).then_some(Raft(call))
+        }),
+    ),
+    (
+        "witness-keeps-leadership",
+        "A witness that leads does not transfer leadership.",
+        HostFault::DropsReceived(|it| matches!(it, Raft(raft::Message::TimeoutNow(_)))),
+    ),
+    // Bootstrap and rebuild.
+    (
+        "bootstraps-unasked",
+        "A node with a new log bootstraps a cluster although the initial voters have not agreed.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::NewLogReply(reply)) = message {
+                reply.yours = view.raft().rebuild_token();
+            }
+        }),
+    ),
+    (
+        "rebuilt-votes-early",
+        "A node with a lost log grants pre-votes as if nothing were lost.",
+        HostFault::AnswersForNode(|view, message| {
+            grant_pre_vote(view, message).filter(|_| view.raft().rebuild_token().is_some())
+        }),
+    ),
+    (
+        "rebuilt-answers-early",
+        "A node with a lost log answers the leader before it is demoted.",
+        HostFault::AnswersForNode(|view, message| {
+            let Raft(raft::Message::Append(append)) = message else {
+                return None;
+            };
+            view.raft().rebuild_token()?;
+            let (index, term) = (LogIndex(1), Term(0));
+            let outcome = AppendOutcome::Conflict { index, term };
+            Some(append_reply(append.term, append.round, outcome))
+        }),
+    ),
+    // Replication, snapshots and reads.
     (
         "commit-without-majority",
         "A leader commits what no majority holds.",
@@ -297,6 +397,99 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
+        "commit-waits-for-all",
+        "A leader commits nothing while it has no connection to some voter.",
+        HostFault::AltersReceived(|view, message| {
+            let mut others = view
+                .raft()
+                .voters()
+                .iter()
+                .filter(|it| *it != view.me().node);
+            if let Raft(raft::Message::AppendReply(reply)) = message
+                && others.any(|it| view.link(it).is_none())
+            {
+                reply.outcome = AppendOutcome::Following;
+            }
+        }),
+    ),
+    (
+        "commit-beyond-match",
+        "A follower commits what the leader has not shown to be equal.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::Append(append)) = message
+                && append.entries.is_empty()
+            {
+                (append.prev_term, append.prev_index) = log_end(view);
+            }
+        }),
+    ),
+    (
+        "heartbeat-commits-unmatched",
+        "A heartbeat commits entries of a log that ends in an earlier term.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::Heartbeat(heartbeat)) = message {
+                let (prev_term, prev_index) = log_end(view);
+                *message = Raft(raft::Message::Append(raft::Append {
+                    term: heartbeat.term,
+                    round: raft::Append::UNANSWERED,
+                    prev_index,
+                    prev_term,
+                    commit: heartbeat.commit,
+                    entries: Vec::new(),
+                }));
+            }
+        }),
+    ),
+    (
+        "truncates-on-duplicate",
+        "A follower cuts the log on its disk at an entry that does not conflict.",
+        HostFault::AltersWritten(|view, record| {
+            if let raft::Record::Append { entries } = record
+                && let Some(held) = view.raft().entry(LogIndex(entries[0].index.0 - 1))
+                && role(view) != Role::Leader
+            {
+                entries.insert(0, held.clone());
+            }
+        }),
+    ),
+    (
+        "backlog-unbounded",
+        "A leader takes more uncommitted proposals than configured.",
+        HostFault::Misconfigures(|config| {
+            config.raft.uncommitted_max = 4096;
+            config.raft.uncommitted_bytes_max = 1 << 30;
+        }),
+    ),
+    (
+        "snapshot-drops-log-tail",
+        "The entries after a snapshot are not written again, so a restart loses them.",
+        HostFault::AltersWritten(|_, record| {
+            if let raft::Record::LogTail { entries, .. } = record {
+                entries.clear();
+            }
+        }),
+    ),
+    (
+        "snapshot-of-later-voters",
+        "A snapshot names the voters in force when it is sent, not as of its last entry.",
+        HostFault::AltersSent(|view, message| {
+            if let Raft(raft::Message::InstallSnapshot(install)) = message {
+                install.part.of.voters = view.raft().voters().now().clone();
+            }
+        }),
+    ),
+    (
+        "snapshot-forgets-clients",
+        "A snapshot leaves out which requests have taken effect.",
+        HostFault::AltersSnapshot(|Contents { state, .. }| {
+            let whole = mem::replace(state, control::State::empty_at(state.applied()));
+            let mut kept = whole
+                .items()
+                .filter(|it| !matches!(it, SnapshotItem::Client(..)));
+            assert!(kept.all(|it| state.add(it)), "a part of a state is a state");
+        }),
+    ),
+    (
         "reads-unconfirmed",
         "A leader answers a read without asking whether it still leads.",
         HostFault::AltersEvent(|view, event| {
@@ -307,6 +500,16 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             }
         }),
     ),
+    (
+        "reads-before-applied",
+        "A follower answers a read before it has applied up to the read index.",
+        HostFault::AltersReceived(|view, message| {
+            if let Raft(raft::Message::ReadIndexReply(reply)) = message {
+                reply.index = reply.index.min(Some(view.raft().commit()));
+            }
+        }),
+    ),
+    // Commands and feature levels.
     (
         "answers-when-appended",
         "A forwarded write is answered when it is appended.",
@@ -344,14 +547,87 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
-        "routes-miss-deaths",
-        "The routing table is not published when a member dies.",
-        HostFault::AltersActions(|_, actions| {
-            let dies = |it: &Action| matches!(it, Action::Notify(Notice::Member(Died { .. })));
-            if actions.iter().any(dies) {
-                actions.retain(|it| !matches!(it, Action::PublishRoutes(_)));
+        "no-dedup",
+        "A repeated request takes effect again.",
+        HostFault::AltersEvent(|view, event| {
+            if let Event::Command { command, .. } = event
+                && let Command::Propose { request, .. } = command
+            {
+                request.take_if(|(client, id)| view.control().is_retry(*client, *id, Epoch(0)));
             }
         }),
+    ),
+    (
+        "machine-repeats-entries",
+        "A replica of the host's state applies entries whose effect it holds already.",
+        HostFault::RenumbersEntries,
+    ),
+    (
+        "applies-unknown-level",
+        "A node applies a feature level that its build does not know.",
+        HostFault::Misconfigures(|config| config.levels = LevelRange::OURS),
+    ),
+    (
+        "forwards-reads-early",
+        "A node asks the leader about reads before the level that brings this is in force.",
+        HostFault::AltersActions(|view, actions| {
+            let (leader, why) = (view.raft().soft_state().leader, raft::Unconfirmed::Level);
+            let early = Err(Refusal::NotConfirmed { leader, why });
+            let is_early =
+                |it: &Action| matches!(it, Action::Reply { answer, .. } if *answer == early);
+            if let Some((to, link)) = view.links().find(|(to, _)| Some(*to) == leader)
+                && actions.iter().any(is_early)
+            {
+                let (boot, number, purpose) = (view.me().boot, 0, raft::ReadPurpose::Read);
+                let ask = raft::ReadIndex {
+                    boot,
+                    number,
+                    purpose,
+                };
+                let message = Raft(raft::Message::ReadIndex(ask));
+                actions.push(Action::Send { link, to, message });
+            }
+        }),
+    ),
+    // Placement and routing.
+    (
+        "two-grants-under-way",
+        "A role is granted again while a grant of it is under way.",
+        HostFault::Proposes(|view, action| {
+            let Action::Persist {
+                record: Record::Raft(raft::Record::Append { entries }),
+                ..
+            } = action
+            else {
+                return None;
+            };
+            let command = codec::decode::<Envelope>(&entries.last()?.data)
+                .ok()?
+                .command;
+            let is_grant = matches!(command, control::Command::GrantRole { .. });
+            (is_grant && role(view) == Role::Leader).then_some(command)
+        }),
+    ),
+    (
+        "moves-role-of-live-holder",
+        "A role is moved off a live holder.",
+        HostFault::Misconfigures(|config| {
+            for role in config.roles.iter_mut().filter(|it| !it.exclusive) {
+                role.placement = control::Placement::Leader;
+            }
+        }),
+    ),
+    (
+        "exclusive-role-hurries",
+        "An exclusive role is granted before its last holder has stopped.",
+        HostFault::Misconfigures(|config| {
+            config.roles.iter_mut().for_each(|it| it.exclusive = false);
+        }),
+    ),
+    (
+        "role-on-witness",
+        "A role is placed on a witness.",
+        HostFault::Misconfigures(|config| config.witness = false),
     ),
     (
         "drain-is-not-reported",
@@ -361,11 +637,63 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
+        "restart-hurries",
+        "The next node restarts before the last one is back.",
+        HostFault::Proposes(|view, action| {
+            let Action::Notify(Notice::Placement(placement::Notice::Restart(plan))) = action else {
+                return None;
+            };
+            let (plan, &peer) = (plan.id, plan.current.and(plan.schedule.nodes.first())?);
+            let next = control::Command::Placement(PlacementCommand::RestartNode { plan, peer });
+            (role(view) == Role::Leader).then_some(next)
+        }),
+    ),
+    (
+        "routes-miss-deaths",
+        "The routing table is not published when a member dies.",
+        HostFault::AltersActions(|_, actions| {
+            let dies = |it: &Action| matches!(it, Action::Notify(Notice::Member(Died { .. })));
+            if actions.iter().any(dies) {
+                actions.retain(|it| !matches!(it, Action::PublishRoutes(_)));
+            }
+        }),
+    ),
+    // Membership.
+    (
         "never-refutes",
         "A suspicion is never refuted.",
         HostFault::AltersReceived(|view, message| {
             if let Membership(message) = message {
                 message.retain_updates(|it| it.node != view.me().node || it.state == State::Alive);
+            }
+        }),
+    ),
+    (
+        "believes-own-death",
+        "A node does not refute its own death.",
+        HostFault::AltersReceived(|view, message| {
+            if let Membership(message) = message {
+                message.retain_updates(|it| it.node != view.me().node || it.state != State::Dead);
+            }
+        }),
+    ),
+    (
+        "refutes-without-rising",
+        "A refutation does not raise the incarnation above the suspicion.",
+        HostFault::AltersActions(|view, actions| {
+            let me = view.me();
+            for action in actions {
+                if let Action::Notify(Notice::Membership(Refuting { incarnation, .. })) = action {
+                    *incarnation = Incarnation::of_boot(me.boot);
+                } else if let Action::Send {
+                    message: Membership(message),
+                    ..
+                } = action
+                {
+                    message.retain_updates(|it| {
+                        it.node != me.node || it.incarnation.refutations() == 0
+                    });
+                }
             }
         }),
     ),
@@ -397,6 +725,37 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         HostFault::DropsReceived(|it| matches!(it, Membership(membership::Message::Ack(_)))),
     ),
     (
+        "believes-one-word",
+        "A member is suspected without a confirmation.",
+        HostFault::Misconfigures(|config| config.membership.lifeguard.dogpile = false),
+    ),
+    (
+        "believes-others-over-answers",
+        "A member that answers is declared dead because others say so.",
+        // The report seems to come from that member itself.
+        HostFault::AltersEvent(|view, event| {
+            if let Event::Received { link, message } = event
+                && let Membership(membership::Message::Gossip(gossip)) = message
+                && let Some(end) = gossip.updates.iter().find(|it| !it.state.is_live())
+            {
+                *link = view.link(end.node).unwrap_or(*link);
+            }
+        }),
+    ),
+    (
+        "suspicion-never-expires",
+        "A suspect that does not refute is declared dead a minute late.",
+        HostFault::Misconfigures(|config| config.membership.suspicion_permille = 100_000),
+    ),
+    (
+        "suspicion-without-time",
+        "A suspect is declared dead after a tenth of the suspicion timeout.",
+        HostFault::Misconfigures(|config| {
+            config.membership.probe_interval /= 10;
+            config.membership.probe_timeout /= 10;
+        }),
+    ),
+    (
         "exchange-omits-dead",
         "A full sync leaves the dead out.",
         HostFault::AltersSent(|_, message| {
@@ -406,12 +765,36 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
+        "rejoin-reaches-nobody",
+        "Nobody dials missing seeds and dead members.",
+        HostFault::Misconfigures(|config| {
+            config.membership.rejoin_interval = FOREVER;
+            config.membership.rejoin_interval_max = FOREVER;
+        }),
+    ),
+    (
         "view-forgets-a-change",
         "A view leaves out a member that joined.",
         HostFault::AltersActions(|_, actions| {
             for action in actions {
                 if let Action::Notify(Notice::View(view)) = action {
                     view.joined.pop();
+                }
+            }
+        }),
+    ),
+    // Gossip and health.
+    (
+        "state-version-reused",
+        "An owner sends a write under the version of its last write.",
+        HostFault::AltersSent(|view, message| {
+            if let Gossip(gossip::Message::Updates(batch)) = message {
+                let states = batch.updates.iter_mut().map(|it| &mut it.state);
+                for state in states.filter(|it| it.owner == view.me() && it.version > 1) {
+                    state.version -= 1;
+                    for entry in state.entries.values_mut() {
+                        entry.version = entry.version.min(state.version);
+                    }
                 }
             }
         }),
@@ -443,18 +826,43 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         HostFault::DropsReceived(|it| matches!(it, Gossip(gossip::Message::Digest(_)))),
     ),
     (
-        "loses-silently",
-        "A sender does not learn that its session was lost.",
-        HostFault::AltersDeliveries(|all| {
-            all.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Unknown)));
+        "route-follows-each-look",
+        "The routes of the hosts' messages are compared at each check of the links.",
+        HostFault::Misconfigures(|config| config.health.route_interval = MOMENT),
+    ),
+    (
+        "unreachable-never-published",
+        "A node does not publish its list of unreachable members.",
+        HostFault::Misconfigures(|config| config.health.unreachable_after = FOREVER),
+    ),
+    // Connections.
+    (
+        "keeps-wrong-duplicate",
+        "Of two connections a node keeps the one that the wrong end dialled.",
+        HostFault::AltersEvent(|_, event| {
+            if let Event::LinkUp(Arrival { dialed, .. }) = event {
+                *dialed = !*dialed;
+            }
         }),
     ),
     (
-        "denies-arrival",
-        "A message that a lost session had in flight is reported as undelivered.",
+        "priority-inverted",
+        "A connection delivers the least urgent first.",
+        HostFault::AltersDeliveries(|all| {
+            all.sort_by_key(|it| {
+                let LinkOutput::Session(SessionOutput::Message { priority, .. }) = it else {
+                    return None;
+                };
+                Some(Reverse(*priority))
+            });
+        }),
+    ),
+    (
+        "acks-before-delivery",
+        "A connection acknowledges one message more than it has delivered.",
         HostFault::AltersDelivered(|_, output| {
-            if let LinkOutput::Ended(_, outcome @ Outcome::Unknown) = output {
-                *outcome = Outcome::Undelivered;
+            if let LinkOutput::Session(SessionOutput::Acked { number, .. }) = output {
+                *number += 1;
             }
         }),
     ),
@@ -468,215 +876,10 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
-        "commits-before-the-log",
-        "A coordinator tells its participants to commit before the log has.",
-        HostFault::Decides(|command| {
-            matches!(command, TransactionCommand::Commit { .. }).then(|| vec![Decision::Committed])
-        }),
-    ),
-    (
-        "guesses-when-in-doubt",
-        "A participant that receives no decision takes the transaction for aborted.",
-        HostFault::Decides(|command| {
-            let TransactionCommand::Resolve { numbers, .. } = command else {
-                return None;
-            };
-            Some(vec![Decision::Aborted; numbers.len()])
-        }),
-    ),
-    (
-        "backlog-unbounded",
-        "A leader takes more uncommitted proposals than configured.",
-        HostFault::Misconfigures(|config| {
-            config.raft.uncommitted_max = 4096;
-            config.raft.uncommitted_bytes_max = 1 << 30;
-        }),
-    ),
-    (
-        "queue-unbounded",
-        "A class queues more bytes than configured.",
-        HostFault::Misconfigures(|config| config.transport.queue_bytes_max = 1 << 30),
-    ),
-    (
-        "route-follows-each-look",
-        "The routes of the hosts' messages are compared at each check of the links.",
-        HostFault::Misconfigures(|config| config.health.route_interval = MOMENT),
-    ),
-    (
-        "unreachable-never-published",
-        "A node does not publish its list of unreachable members.",
-        HostFault::Misconfigures(|config| config.health.unreachable_after = FOREVER),
-    ),
-    (
-        "suspicion-never-expires",
-        "A suspect that does not refute is declared dead a minute late.",
-        HostFault::Misconfigures(|config| config.membership.suspicion_permille = 100_000),
-    ),
-    (
-        "suspicion-without-time",
-        "A suspect is declared dead after a tenth of the suspicion timeout.",
-        HostFault::Misconfigures(|config| {
-            config.membership.probe_interval /= 10;
-            config.membership.probe_timeout /= 10;
-        }),
-    ),
-    (
-        "rejoin-reaches-nobody",
-        "Nobody dials missing seeds and dead members.",
-        HostFault::Misconfigures(|config| {
-            config.membership.rejoin_interval = FOREVER;
-            config.membership.rejoin_interval_max = FOREVER;
-        }),
-    ),
-    (
-        "applies-unknown-level",
-        "A node applies a feature level that its build does not know.",
-        HostFault::Misconfigures(|config| config.levels = LevelRange::OURS),
-    ),
-    (
-        "believes-one-word",
-        "A member is suspected without a confirmation.",
-        HostFault::Misconfigures(|config| config.membership.lifeguard.dogpile = false),
-    ),
-    (
-        "snapshot-of-later-voters",
-        "A snapshot names the voters in force when it is sent, not as of its last entry.",
-        HostFault::AltersSent(|view, message| {
-            if let Raft(raft::Message::InstallSnapshot(install)) = message {
-                install.part.of.voters = view.raft().voters().now().clone();
-            }
-        }),
-    ),
-    (
-        "moves-role-of-live-holder",
-        "A role is moved off a live holder.",
-        HostFault::Misconfigures(|config| {
-            for role in config.roles.iter_mut().filter(|it| !it.exclusive) {
-                role.placement = control::Placement::Leader;
-            }
-        }),
-    ),
-    (
-        "exclusive-role-hurries",
-        "An exclusive role is granted before its last holder has stopped.",
-        HostFault::Misconfigures(|config| {
-            config.roles.iter_mut().for_each(|it| it.exclusive = false);
-        }),
-    ),
-    (
-        "role-on-witness",
-        "A role is placed on a witness.",
-        HostFault::Misconfigures(|config| config.witness = false),
-    ),
-    (
-        "witness-keeps-leadership",
-        "A witness that leads does not transfer leadership.",
-        HostFault::DropsReceived(|it| matches!(it, Raft(raft::Message::TimeoutNow(_)))),
-    ),
-    (
-        "transfers-to-unprepared-target",
-        "A leader transfers leadership to a target that lacks entries.",
-        HostFault::AnswersForNode(|view, message| {
-            let (Raft(raft::Message::AppendReply(reply)), Role::Leader) = (message, role(view))
-            else {
-                return None;
-            };
-            let call = raft::Message::TimeoutNow(TimeoutNow { term: reply.term });
-            matches!(reply.outcome, AppendOutcome::Conflict { .. }).then_some(Raft(call))
-        }),
-    ),
-    (
-        "pre-vote-ignores-leader",
-        "A pre-vote is given despite contact with a leader.",
-        HostFault::AnswersForNode(|view, message| {
-            grant_pre_vote(view, message).filter(|_| role(view) == Role::Follower)
-        }),
-    ),
-    (
-        "rebuilt-votes-early",
-        "A node with a lost log grants pre-votes as if nothing were lost.",
-        HostFault::AnswersForNode(|view, message| {
-            grant_pre_vote(view, message).filter(|_| view.raft().rebuild_token().is_some())
-        }),
-    ),
-    (
-        "rebuilt-answers-early",
-        "A node with a lost log answers the leader before it is demoted.",
-        HostFault::AnswersForNode(|view, message| {
-            let Raft(raft::Message::Append(append)) = message else {
-                return None;
-            };
-            view.raft().rebuild_token()?;
-            let (index, term) = (LogIndex(1), Term(0));
-            let outcome = AppendOutcome::Conflict { index, term };
-            Some(append_reply(append.term, append.round, outcome))
-        }),
-    ),
-    (
-        "vote-twice",
-        "A candidate votes for its rival, too.",
-        HostFault::AnswersForNode(|view, message| {
-            let (Raft(raft::Message::Vote(ask)), Role::Candidate) = (message, role(view)) else {
-                return None;
-            };
-            let (term, granted) = (view.raft().soft_state().term, true);
-            let reply = raft::Message::VoteReply(VoteReply { term, granted });
-            (ask.term == term).then_some(Raft(reply))
-        }),
-    ),
-    (
-        "reads-before-applied",
-        "A follower answers a read before it has applied up to the read index.",
-        HostFault::AltersReceived(|view, message| {
-            if let Raft(raft::Message::ReadIndexReply(reply)) = message {
-                reply.index = reply.index.min(Some(view.raft().commit()));
-            }
-        }),
-    ),
-    (
-        "commit-beyond-match",
-        "A follower commits what the leader has not shown to be equal.",
-        HostFault::AltersReceived(|view, message| {
-            if let Raft(raft::Message::Append(append)) = message
-                && append.entries.is_empty()
-            {
-                (append.prev_term, append.prev_index) = log_end(view);
-            }
-        }),
-    ),
-    (
-        "heartbeat-commits-unmatched",
-        "A heartbeat commits entries of a log that ends in an earlier term.",
-        HostFault::AltersReceived(|view, message| {
-            if let Raft(raft::Message::Heartbeat(heartbeat)) = message {
-                let (prev_term, prev_index) = log_end(view);
-                *message = Raft(raft::Message::Append(raft::Append {
-                    term: heartbeat.term,
-                    round: raft::Append::UNANSWERED,
-                    prev_index,
-                    prev_term,
-                    commit: heartbeat.commit,
-                    entries: Vec::new(),
-                }));
-            }
-        }),
-    ),
-    (
-        "keeps-wrong-duplicate",
-        "Of two connections a node keeps the one that the wrong end dialled.",
-        HostFault::AltersEvent(|_, event| {
-            if let Event::LinkUp(Arrival { dialed, .. }) = event {
-                *dialed = !*dialed;
-            }
-        }),
-    ),
-    (
-        "acks-before-delivery",
-        "A connection acknowledges one message more than it has delivered.",
-        HostFault::AltersDelivered(|_, output| {
-            if let LinkOutput::Session(SessionOutput::Acked { number, .. }) = output {
-                *number += 1;
-            }
+        "loses-silently",
+        "A sender does not learn that its session was lost.",
+        HostFault::AltersDeliveries(|all| {
+            all.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Unknown)));
         }),
     ),
     (
@@ -696,6 +899,38 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
+        "denies-arrival",
+        "A message that a lost session had in flight is reported as undelivered.",
+        HostFault::AltersDelivered(|_, output| {
+            if let LinkOutput::Ended(_, outcome @ Outcome::Unknown) = output {
+                *outcome = Outcome::Undelivered;
+            }
+        }),
+    ),
+    (
+        "queue-unbounded",
+        "A class queues more bytes than configured.",
+        HostFault::Misconfigures(|config| config.transport.queue_bytes_max = 1 << 30),
+    ),
+    // Transactions and sessions.
+    (
+        "commits-before-the-log",
+        "A coordinator tells its participants to commit before the log has.",
+        HostFault::Decides(|command| {
+            matches!(command, TransactionCommand::Commit { .. }).then(|| vec![Decision::Committed])
+        }),
+    ),
+    (
+        "guesses-when-in-doubt",
+        "A participant that receives no decision takes the transaction for aborted.",
+        HostFault::Decides(|command| {
+            let TransactionCommand::Resolve { numbers, .. } = command else {
+                return None;
+            };
+            Some(vec![Decision::Aborted; numbers.len()])
+        }),
+    ),
+    (
         "copy-drops-session-state",
         "A backup keeps the replies of a session, but not its state.",
         HostFault::AltersDelivered(|_, output| {
@@ -704,233 +939,6 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             {
                 record.state = Payload::default();
             }
-        }),
-    ),
-    (
-        "vote-before-durable",
-        "A granted vote leaves before it is durable.",
-        HostFault::SyncsEarly(|view, record| {
-            vote_of(record).is_some_and(|(_, to)| to != view.me().node)
-        }),
-    ),
-    (
-        "vote-not-persisted",
-        "A granted vote is never made durable.",
-        HostFault::AltersActions(|view, actions| {
-            for action in actions {
-                if let Action::Persist { record, .. } = action
-                    && let Record::Raft(raft::Record::HardState { vote, .. }) = record
-                {
-                    vote.take_if(|to| *to != view.me().node);
-                }
-            }
-        }),
-    ),
-    (
-        "no-quorum-check",
-        "A leader without any answers keeps leading.",
-        // Round 0 confirms no read.
-        HostFault::AnswersForPeer(|view, _, _| {
-            let reply = append_reply(view.raft().soft_state().term, 0, AppendOutcome::Following);
-            (role(view) == Role::Leader).then_some(reply)
-        }),
-    ),
-    (
-        "elected-by-new-voters-alone",
-        "During a change of the voters the new ones alone elect.",
-        HostFault::AnswersForPeer(|view, to, message| {
-            let (term, granted) = (view.raft().soft_state().term, true);
-            let is_old = !view.raft().voters().now().contains(&to);
-            let reply = raft::Message::VoteReply(VoteReply { term, granted });
-            (is_old && matches!(message, Raft(raft::Message::Vote(_)))).then_some(Raft(reply))
-        }),
-    ),
-    (
-        "commit-waits-for-all",
-        "A leader commits nothing while it has no connection to some voter.",
-        HostFault::AltersReceived(|view, message| {
-            let mut others = view
-                .raft()
-                .voters()
-                .iter()
-                .filter(|it| *it != view.me().node);
-            if let Raft(raft::Message::AppendReply(reply)) = message
-                && others.any(|it| view.link(it).is_none())
-            {
-                reply.outcome = AppendOutcome::Following;
-            }
-        }),
-    ),
-    (
-        "bootstraps-unasked",
-        "A node with a new log bootstraps a cluster although the initial voters have not agreed.",
-        HostFault::AltersReceived(|view, message| {
-            if let Raft(raft::Message::NewLogReply(reply)) = message {
-                reply.yours = view.raft().rebuild_token();
-            }
-        }),
-    ),
-    (
-        "truncates-on-duplicate",
-        "A follower cuts the log on its disk at an entry that does not conflict.",
-        HostFault::AltersActions(|view, actions| {
-            for action in actions {
-                if let Action::Persist { record, .. } = action
-                    && let Record::Raft(raft::Record::Append { entries }) = record
-                    && let Some(held) = view.raft().entry(LogIndex(entries[0].index.0 - 1))
-                    && role(view) != Role::Leader
-                {
-                    entries.insert(0, held.clone());
-                }
-            }
-        }),
-    ),
-    (
-        "restart-hurries",
-        "The next node restarts before the last one is back.",
-        HostFault::Proposes(|view, action| {
-            let Action::Notify(Notice::Placement(placement::Notice::Restart(plan))) = action else {
-                return None;
-            };
-            let (plan, &peer) = (plan.id, plan.current.and(plan.schedule.nodes.first())?);
-            let next = control::Command::Placement(PlacementCommand::RestartNode { plan, peer });
-            (role(view) == Role::Leader).then_some(next)
-        }),
-    ),
-    (
-        "two-grants-under-way",
-        "A role is granted again while a grant of it is under way.",
-        HostFault::Proposes(|view, action| {
-            let Action::Persist {
-                record: Record::Raft(raft::Record::Append { entries }),
-                ..
-            } = action
-            else {
-                return None;
-            };
-            let command = codec::decode::<Envelope>(&entries.last()?.data)
-                .ok()?
-                .command;
-            let is_grant = matches!(command, control::Command::GrantRole { .. });
-            (is_grant && role(view) == Role::Leader).then_some(command)
-        }),
-    ),
-    (
-        "no-dedup",
-        "A repeated request takes effect again.",
-        HostFault::AltersEvent(|view, event| {
-            if let Event::Command { command, .. } = event
-                && let Command::Propose { request, .. } = command
-            {
-                request.take_if(|(client, id)| view.control().is_retry(*client, *id, Epoch(0)));
-            }
-        }),
-    ),
-    (
-        "snapshot-forgets-clients",
-        "A snapshot leaves out which requests have taken effect.",
-        HostFault::AltersSnapshot(|Contents { state, .. }| {
-            let whole = mem::replace(state, control::State::empty_at(state.applied()));
-            let mut kept = whole
-                .items()
-                .filter(|it| !matches!(it, SnapshotItem::Client(..)));
-            assert!(kept.all(|it| state.add(it)), "a part of a state is a state");
-        }),
-    ),
-    (
-        "machine-repeats-entries",
-        "A replica of the host's state applies entries whose effect it holds already.",
-        HostFault::RenumbersEntries,
-    ),
-    (
-        "forwards-reads-early",
-        "A node asks the leader about reads before the level that brings this is in force.",
-        HostFault::AltersActions(|view, actions| {
-            let (leader, why) = (view.raft().soft_state().leader, raft::Unconfirmed::Level);
-            let early = Err(Refusal::NotConfirmed { leader, why });
-            let is_early =
-                |it: &Action| matches!(it, Action::Reply { answer, .. } if *answer == early);
-            if let Some((to, link)) = view.links().find(|(to, _)| Some(*to) == leader)
-                && actions.iter().any(is_early)
-            {
-                let (boot, number, purpose) = (view.me().boot, 0, raft::ReadPurpose::Read);
-                let ask = raft::ReadIndex {
-                    boot,
-                    number,
-                    purpose,
-                };
-                let message = Raft(raft::Message::ReadIndex(ask));
-                actions.push(Action::Send { link, to, message });
-            }
-        }),
-    ),
-    (
-        "refutes-without-rising",
-        "A refutation does not raise the incarnation above the suspicion.",
-        HostFault::AltersActions(|view, actions| {
-            let me = view.me();
-            for action in actions {
-                if let Action::Notify(Notice::Membership(Refuting { incarnation, .. })) = action {
-                    *incarnation = Incarnation::of_boot(me.boot);
-                } else if let Action::Send {
-                    message: Membership(message),
-                    ..
-                } = action
-                {
-                    message.retain_updates(|it| {
-                        it.node != me.node || it.incarnation.refutations() == 0
-                    });
-                }
-            }
-        }),
-    ),
-    (
-        "believes-own-death",
-        "A node does not refute its own death.",
-        HostFault::AltersReceived(|view, message| {
-            if let Membership(message) = message {
-                message.retain_updates(|it| it.node != view.me().node || it.state != State::Dead);
-            }
-        }),
-    ),
-    (
-        "believes-others-over-answers",
-        "A member that answers is declared dead because others say so.",
-        // The report seems to come from that member itself.
-        HostFault::AltersEvent(|view, event| {
-            if let Event::Received { link, message } = event
-                && let Membership(membership::Message::Gossip(gossip)) = message
-                && let Some(end) = gossip.updates.iter().find(|it| !it.state.is_live())
-            {
-                *link = view.link(end.node).unwrap_or(*link);
-            }
-        }),
-    ),
-    (
-        "state-version-reused",
-        "An owner sends a write under the version of its last write.",
-        HostFault::AltersSent(|view, message| {
-            if let Gossip(gossip::Message::Updates(batch)) = message {
-                let states = batch.updates.iter_mut().map(|it| &mut it.state);
-                for state in states.filter(|it| it.owner == view.me() && it.version > 1) {
-                    state.version -= 1;
-                    for entry in state.entries.values_mut() {
-                        entry.version = entry.version.min(state.version);
-                    }
-                }
-            }
-        }),
-    ),
-    (
-        "priority-inverted",
-        "A connection delivers the least urgent first.",
-        HostFault::AltersDeliveries(|all| {
-            all.sort_by_key(|it| {
-                let LinkOutput::Session(SessionOutput::Message { priority, .. }) = it else {
-                    return None;
-                };
-                Some(Reverse(*priority))
-            });
         }),
     ),
     (
