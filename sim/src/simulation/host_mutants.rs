@@ -99,7 +99,7 @@ pub(crate) enum HostFault {
     AnswersForNode(fn(&View<'_>, &Message) -> Option<Message>),
     /// Answers a sent message in the peer's name.
     AnswersForPeer(fn(&View<'_>, NodeId, &Message) -> Option<Message>),
-    /// Does the same with a message about sessions.
+    /// Answers a sent message about sessions in the name of the backup or the target.
     AnswersForReplica(fn(&sessions::Message) -> Option<sessions::Message>),
     /// Alters an event before the node gets it.
     AltersEvent(fn(&View<'_>, &mut Event)),
@@ -110,7 +110,7 @@ pub(crate) enum HostFault {
     /// Alters what a connection delivers to the application.
     AltersDelivered(fn(&View<'_>, &mut LinkOutput)),
     /// Drops, reorders or adds to the outputs of a connection before the application gets them.
-    AltersDeliveries(fn(&mut Vec<LinkOutput>)),
+    AltersDeliveredBatch(fn(&mut Vec<LinkOutput>)),
     /// Gives each entry to its replica as the next one, also if the replica holds its effect.
     RenumbersEntries,
     /// Makes up the decisions about transactions instead of asking the log.
@@ -549,6 +549,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "no-dedup",
         "A repeated request takes effect again.",
+        // A retry of an applied request loses its id. The epoch matters only for pending ones.
         HostFault::AltersEvent(|view, event| {
             if let Event::Command { command, .. } = event
                 && let Command::Propose { request, .. } = command
@@ -848,7 +849,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "priority-inverted",
         "A connection delivers the least urgent first.",
-        HostFault::AltersDeliveries(|all| {
+        HostFault::AltersDeliveredBatch(|all| {
             all.sort_by_key(|it| {
                 let LinkOutput::Session(SessionOutput::Message { priority, .. }) = it else {
                     return None;
@@ -878,14 +879,14 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "loses-silently",
         "A sender does not learn that its session was lost.",
-        HostFault::AltersDeliveries(|all| {
+        HostFault::AltersDeliveredBatch(|all| {
             all.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Unknown)));
         }),
     ),
     (
         "closes-silently",
         "A sender does not learn that the other host has all of its message or stream.",
-        HostFault::AltersDeliveries(|all| {
+        HostFault::AltersDeliveredBatch(|all| {
             all.retain(|it| !matches!(it, LinkOutput::Ended(_, Outcome::Delivered)));
         }),
     ),
@@ -965,7 +966,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         "saves-for-former-holder",
         "A session takes what a former holder saves.",
         // An owner refuses the holder that was replaced last, so another one resumes in between.
-        HostFault::AltersDeliveries(|all| {
+        HostFault::AltersDeliveredBatch(|all| {
             if let Some(sessions::Message::Ask { since, ask, .. }) =
                 all.first_mut().and_then(session_message)
                 && let Request::Save { .. } = ask.request
@@ -983,6 +984,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     (
         "switchover-before-copies",
         "A bucket of sessions switches over before its replicas have all sessions.",
+        // The target of a move confirms each copy without storing it.
         HostFault::AltersDelivered(|view, output| {
             if let Some(sessions::Message::Copy {
                 session, record, ..

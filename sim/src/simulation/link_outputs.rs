@@ -213,7 +213,7 @@ impl Simulation {
             && let Some(view) = self.hosts[host].view()
         {
             outputs.iter_mut().for_each(|it| alter(&view, it));
-        } else if let Some(HostFault::AltersDeliveries(alter)) = self.host_fault {
+        } else if let Some(HostFault::AltersDeliveredBatch(alter)) = self.host_fault {
             alter(outputs);
         }
         for output in outputs.drain(..) {
