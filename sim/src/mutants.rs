@@ -20,7 +20,7 @@ pub struct MutantResult {
     pub checker: Option<&'static str>,
     /// What the checker saw.
     pub what: Option<String>,
-    /// The first seed that was seen to catch it.
+    /// The first seed that catches it.
     pub seed: Option<u64>,
     /// Runs made.
     pub runs: u64,

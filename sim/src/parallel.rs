@@ -1,5 +1,6 @@
 //! A pool of worker threads for independent runs.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 /// The number of threads that this machine runs at once.
@@ -8,26 +9,37 @@ pub(crate) fn cores() -> usize {
 }
 
 /// Runs the jobs on this many threads, the calling one included, and passes each result to
-/// `on_result`. No further job starts once `on_result` returns false.
+/// `on_result` until that returns false.
 ///
-/// Jobs start in order, but their results arrive in any order. Every job that starts also delivers
-/// its result. So if job 5 stops the pool, `on_result` still gets the results of jobs 0 to 4.
-pub(crate) fn in_parallel<J, R>(
+/// It gets the results in the order of their jobs, so what it sees does not depend on the threads.
+pub(crate) fn in_parallel<J, R: Send>(
     threads: usize,
     jobs: impl Iterator<Item = J> + Send,
     run: impl Fn(J) -> R + Sync,
-    on_result: impl FnMut(R) -> bool + Send,
+    mut on_result: impl FnMut(R) -> bool + Send,
 ) {
-    let shared = Mutex::new((Some(jobs), on_result));
+    let (mut early, mut next) = (BTreeMap::new(), 0);
+    let in_order = move |number, result| {
+        early.insert(number, result);
+        while let Some(result) = early.remove(&next) {
+            if !on_result(result) {
+                // `next` stays, so no later result is passed on.
+                return false;
+            }
+            next += 1;
+        }
+        true
+    };
+    let shared = Mutex::new((Some(jobs.enumerate()), in_order));
     let next_job = || shared.lock().ok()?.0.as_mut()?.next();
     let work = || {
-        while let Some(job) = next_job() {
+        while let Some((number, job)) = next_job() {
             let result = run(job);
             let Ok(mut shared) = shared.lock() else {
                 return;
             };
-            let (jobs, on_result) = &mut *shared;
-            if !on_result(result) {
+            let (jobs, in_order) = &mut *shared;
+            if !in_order(number, result) {
                 *jobs = None;
             }
         }
@@ -45,17 +57,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_jobs_before_the_one_that_stops_the_pool_deliver_their_results() {
-        for threads in [0, 1, 4] {
-            let mut results = Vec::new();
-            let on_result = |result| {
-                results.push(result);
-                result < 50
-            };
-            in_parallel(threads, 0..u64::MAX, |job| job, on_result);
-            results.sort_unstable();
-            assert!(results.len() > 50);
-            assert!(results.iter().copied().eq(0..results.len() as u64));
-        }
+    fn results_arrive_in_order_and_end_with_the_one_that_stops_the_pool() {
+        // Job 0 ends only after job 60 has begun, so the other threads overtake it.
+        let overtaken = std::sync::Barrier::new(2);
+        let run = |job| {
+            if job == 0 || job == 60 {
+                overtaken.wait();
+            }
+            job
+        };
+        let mut results = Vec::new();
+        in_parallel(4, 0..u64::MAX, run, |result| {
+            results.push(result);
+            result < 50
+        });
+        assert_eq!(results, Vec::from_iter(0..=50));
     }
 }

@@ -127,7 +127,7 @@ impl SoakSummary {
     }
 }
 
-/// Runs the seeds, and calls `progress` after each. It sees the failures in the order found.
+/// Runs the seeds, and calls `progress` after each, in the order of the seeds.
 #[must_use]
 pub fn soak(config: &SoakConfig, mut progress: impl FnMut(&SoakSummary) + Send) -> SoakSummary {
     let begun = Instant::now();
@@ -147,6 +147,5 @@ pub fn soak(config: &SoakConfig, mut progress: impl FnMut(&SoakSummary) + Send) 
         progress(&summary);
         summary.failures.len() < config.failures.max(1)
     });
-    summary.failures.sort_by_key(|(plan, _)| plan.seed);
     summary
 }
