@@ -178,8 +178,19 @@ impl Queue {
         if self.number.is_multiple_of(64) {
             self.word = self.order.word();
         }
-        let tiebreak = (self.word ^ self.number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let tiebreak = self.tiebreak(self.number);
         self.insert(Entry { at, tiebreak, due });
+    }
+
+    /// Schedules an event of the plan, without changing the order of any others. So a plan without
+    /// one of its faults runs like the whole plan until that fault, which shrinking relies on.
+    pub(crate) fn push_plan_event(&mut self, at: u64) {
+        let (tiebreak, due) = (self.tiebreak(at), Due::PlanEvent);
+        self.insert(Entry { at, tiebreak, due });
+    }
+
+    fn tiebreak(&self, number: u64) -> u64 {
+        (self.word ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
     fn insert(&mut self, entry: Entry) {
@@ -264,6 +275,17 @@ mod tests {
         assert_eq!(order(1).last(), Some(&(9, Due::PlanEvent)));
         assert_eq!(order(1), order(1));
         assert_ne!(order(1), order(2));
+    }
+
+    #[test]
+    fn plan_events_leave_the_order_of_other_events_alone() {
+        let order = |plan_events: u64| {
+            let mut queue = Queue::new(&Seed::from_number(1));
+            (0..plan_events).for_each(|n| queue.push_plan_event(9 + n));
+            (0..100).for_each(|n| queue.push(5, Due::FaultEnd(n)));
+            drained(&mut queue)[..100].to_vec()
+        };
+        assert_eq!(order(0), order(3));
     }
 
     #[test]

@@ -197,7 +197,7 @@ impl Simulation {
         let faults = faults.map(|(index, it)| (it.at, Some(index)));
         let mut plan_events: Vec<_> = faults.chain(plan.heal.map(|at| (at, None))).collect();
         for (at, _) in &plan_events {
-            queue.push(at.ns(), Due::PlanEvent);
+            queue.push_plan_event(at.ns());
         }
         plan_events.sort_by_key(|(at, _)| *at);
         let plan_events = plan_events.into_iter().rev().map(|(_, it)| it).collect();
