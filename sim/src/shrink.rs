@@ -2,9 +2,12 @@
 //! expectation.
 //!
 //! First everything after the violation is cut off. Then faults are dropped in chunks and one by
-//! one (delta debugging: Zeller, Hildebrandt 2002), and the rest is simplified. Each smaller plan
-//! is tried under several seeds, because it may pass only through different timing although it
-//! still contains the cause. Without the retries, shrinking stalls with many faults left.
+//! one (delta debugging: Zeller, Hildebrandt 2002), and the rest is simplified.
+//!
+//! A smaller plan may pass only through different timing, although it still contains the cause. So
+//! it is retried under new seeds. The failing plan runs under the same seeds, as a control, and the
+//! retries end once it has failed three times. A bug that shows under every seed thus costs 3
+//! retries, and one that shows under every tenth seed about 30.
 //!
 //! An expectation names nodes and times, so these stay unchanged. Some expectations, such as `new
 //! leader`, can only be met after a fault. For those the shrinker keeps the faults that they follow
@@ -25,14 +28,16 @@ use serde::Serialize;
 use crate::checkers::Violation;
 use crate::engine::des::{self, Options};
 use crate::expect::{Claim, Expectation};
+use crate::margins::{CLIENTS_MARGIN, TRANSACTIONS_MARGIN};
 use crate::parallel::in_parallel;
 use crate::plan::{Fault, NodeCommand, Plan, ScheduledFault, Who};
 use crate::report::Report;
 use crate::scenario::NAME_MAX;
 use crate::span::Span;
 
-/// Clients begin no request this close to the end, so a trimmed run must add this much time.
-const TAIL: Span = Span::from_ms(3_001);
+/// The retries of smaller plans end when the control has failed this often. By then a plan that
+/// fails as readily as the control would have failed in at least seven cases of eight.
+const CONTROL_FAILURES: usize = 3;
 
 /// The checker name used for an unmet expectation.
 pub const UNMET: &str = "unmet";
@@ -40,7 +45,7 @@ pub const UNMET: &str = "unmet";
 /// How to shrink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShrinkConfig {
-    /// Timings under which each smaller plan is tried.
+    /// The most timings under which a smaller plan is tried.
     pub retime: usize,
     /// The number of worker threads.
     pub threads: usize,
@@ -95,8 +100,7 @@ pub fn shrink(plan: &Plan, config: ShrinkConfig) -> Option<Shrunk> {
     let violation = failure(report)?;
     let mut search = Search {
         config,
-        base: plan.seed % 1_000_000,
-        timings: 0,
+        next_seed: plan.seed % 1_000_000 * 1_000_000,
         runs: 1,
         best: Plan {
             fingerprint: None,
@@ -114,12 +118,23 @@ pub fn shrink(plan: &Plan, config: ShrinkConfig) -> Option<Shrunk> {
         search.needed = calm.expect.pop().filter(|_| needs_faults);
     }
     search.trim();
-    search.try_early_windows();
-    search.drop_faults();
+    // The first steps retry little. They make the plan light before the others run it often.
+    search.drop_faults(1);
+    if search.violation.checker != UNMET {
+        search.simplify(&[simpler::fewer_clients], config.retime.div_ceil(8));
+        search.try_early_windows();
+    }
+    search.drop_faults(config.retime);
+    let steps: &[simpler::Step] = match (search.violation.checker, &search.needed) {
+        (UNMET, Some(_)) => &simpler::ENVIRONMENT,
+        (UNMET, None) => &simpler::IN_PLACE,
+        _ => &simpler::STEPS,
+    };
     loop {
         let before = search.best.faults.len();
-        search.simplify();
-        search.drop_faults();
+        search.simplify(steps, 1);
+        search.simplify(steps, config.retime);
+        search.drop_faults(config.retime);
         if search.best.faults.len() == before || search.is_exhausted() {
             break;
         }
@@ -175,9 +190,8 @@ fn is_about(expectation: &Expectation, scheduled: &ScheduledFault) -> bool {
 /// A search for a smaller plan.
 struct Search {
     config: ShrinkConfig,
-    base: u64,
-    /// Timings given out so far.
-    timings: u64,
+    /// The seed of the next new timing.
+    next_seed: u64,
     runs: usize,
     best: Plan,
     violation: Violation,
@@ -194,9 +208,14 @@ impl Search {
 
     /// Drops everything after the violation.
     fn trim(&mut self) {
-        let plan = trimmed(&self.best, &self.violation, TAIL);
+        // The workloads must go on until the violation, and they stop this long before the end.
+        let margin = match self.best.workload.transactions {
+            Some(_) => TRANSACTIONS_MARGIN,
+            None => CLIENTS_MARGIN,
+        };
+        let plan = trimmed(&self.best, &self.violation, margin.plus(Span::from_ms(1)));
         if plan != self.best {
-            self.accept_first(&[plan]);
+            self.accept_first(&[plan], 1);
         }
     }
 
@@ -206,27 +225,24 @@ impl Search {
             return;
         }
         let plan = trimmed(&self.best, &self.violation, Span::from_ms(1));
-        self.accept_first_under(&[plan], &[self.best.seed]);
+        self.accept_first(&[plan], 1);
     }
 
     /// Tries one, two or three neighbouring faults alone, near the start. Most bugs need no more,
     /// and such short runs cost next to nothing.
     fn try_early_windows(&mut self) {
         // These failures appear only late in a run, which a short run does not reach.
-        if let "progress" | "membership_converges" | UNMET = self.violation.checker {
+        if let "progress" | "membership_converges" = self.violation.checker {
             return;
         }
         let candidates = simpler::early_windows(&self.best);
-        let retime = self.config.retime;
-        self.config.retime = retime.div_ceil(4);
-        if self.accept_first(&candidates) {
+        if self.accept_first(&candidates, self.config.retime.div_ceil(4)) {
             self.trim();
         }
-        self.config.retime = retime;
     }
 
     /// Delta debugging over the faults: halves, quarters, and so on down to single ones.
-    fn drop_faults(&mut self) {
+    fn drop_faults(&mut self, timings: usize) {
         let mut size = self.best.faults.len().div_ceil(2);
         while size > 0 && !self.is_exhausted() {
             let stays =
@@ -237,7 +253,7 @@ impl Search {
                 .map(|from| without(&self.best, from..(from + size).min(faults), stays));
             let chunks = chunks.filter(|plan| plan.faults.len() < faults);
             let chunks: Vec<Plan> = chunks.collect();
-            if self.accept_first(&chunks) {
+            if self.accept_first(&chunks, timings) {
                 self.trim();
                 size = size.min(self.best.faults.len());
             } else {
@@ -247,60 +263,62 @@ impl Search {
     }
 
     /// Takes every simplification that keeps the violation, until none does.
-    fn simplify(&mut self) {
-        let steps: &[simpler::Step] = match (self.violation.checker, &self.needed) {
-            (UNMET, Some(_)) => &simpler::ENVIRONMENT,
-            (UNMET, None) => &simpler::IN_PLACE,
-            _ => &simpler::STEPS,
-        };
+    fn simplify(&mut self, steps: &[simpler::Step], timings: usize) {
         for step in steps {
-            while !self.is_exhausted() && self.accept_first(&step(&self.best)) {
+            while !self.is_exhausted() && self.accept_first(&step(&self.best), timings) {
                 self.trim();
             }
         }
     }
 
-    /// Adopts the first of the plans that fails under some seed. Tries the current seed first, then
-    /// each new seed on all plans.
-    fn accept_first(&mut self, plans: &[Plan]) -> bool {
-        let from = self.base * 1_000_000 + self.timings;
-        let more = self.config.retime.saturating_sub(1) as u64;
-        self.timings += more;
-        let mut timings = vec![self.best.seed];
-        timings.extend(from..from + more);
-        self.accept_first_under(plans, &timings)
-    }
-
-    /// All threads work through the attempts in order. The earliest failing attempt wins, so the
-    /// outcome does not depend on thread scheduling.
-    fn accept_first_under(&mut self, plans: &[Plan], timings: &[u64]) -> bool {
-        let attempts = plans.len() * timings.len();
-        let checker = self.violation.checker;
-        // The result is saved as text, in which a restart without its crash is an error.
-        let parses = |plan: &Plan| Plan::from_text("", &plan.to_text()).is_ok();
-        let run = |attempt: usize| {
-            let mut plan = plans[attempt % plans.len()].clone();
-            plan.seed = timings[attempt / plans.len()];
-            let report = des::run(&plan, Options::default());
-            let is_found = |answer: &String| report.unmet().any(|it| it.found == *answer);
-            let is_same_answer = self.answer.as_ref().is_none_or(is_found);
-            let violation = failure(report).filter(|_| is_same_answer)?;
-            let counts = violation.checker == checker && (parses(&plan) || !parses(&self.best));
-            counts.then_some((attempt, plan, violation))
-        };
-        let (threads, mut found) = (self.config.threads.min(attempts), Vec::new());
-        in_parallel(threads, 0..attempts, run, |failed| {
-            found.extend(failed);
-            found.is_empty()
+    /// Adopts the first of the plans that fails. Tries the current seed on all of them, then each
+    /// new seed, up to `timings` seeds in all.
+    fn accept_first(&mut self, plans: &[Plan], timings: usize) -> bool {
+        if plans.is_empty() {
+            return false;
+        }
+        let new_seeds = self.next_seed..self.next_seed + timings.saturating_sub(1) as u64;
+        self.next_seed = new_seeds.end;
+        let control = &self.best;
+        let retries = new_seeds.flat_map(|seed| {
+            let plans = plans.iter().chain([control]);
+            plans.map(move |plan| (plan, seed))
         });
-        let earliest = found.into_iter().min_by_key(|(attempt, ..)| *attempt);
-        let Some((attempt, plan, violation)) = earliest else {
-            self.runs += attempts;
+        let attempts = plans.iter().map(|plan| (plan, control.seed)).chain(retries);
+        let run = |(plan, seed): (&Plan, u64)| {
+            let is_control = std::ptr::eq(plan, control);
+            let mut plan = plan.clone();
+            plan.seed = seed;
+            Some((is_control, self.same_failure(&plan)?, plan))
+        };
+        let (mut runs, mut control_failures, mut found) = (0, 0, None);
+        in_parallel(self.config.threads, attempts, run, |failed| {
+            runs += 1;
+            match failed {
+                Some((true, ..)) => control_failures += 1,
+                Some((false, violation, plan)) => found = Some((plan, violation)),
+                None => {}
+            }
+            found.is_none() && control_failures < CONTROL_FAILURES
+        });
+        self.runs += runs;
+        let Some(found) = found else {
             return false;
         };
-        self.runs += attempt + 1;
-        (self.best, self.violation) = (plan, violation);
+        (self.best, self.violation) = found;
         true
+    }
+
+    /// Runs a plan, and returns its failure if that is the one to keep.
+    fn same_failure(&self, plan: &Plan) -> Option<Violation> {
+        let report = des::run(plan, Options::default());
+        let is_found = |answer: &String| report.unmet().any(|it| it.found == *answer);
+        let is_same_answer = self.answer.as_ref().is_none_or(is_found);
+        let violation = failure(report).filter(|_| is_same_answer)?;
+        // The result is saved as text, in which a restart without its crash is an error.
+        let parses = |plan: &Plan| Plan::from_text("", &plan.to_text()).is_ok();
+        let is_same = violation.checker == self.violation.checker;
+        (is_same && (parses(plan) || !parses(&self.best))).then_some(violation)
     }
 }
 
@@ -428,6 +446,22 @@ mod tests {
             (1, Some(end), end)
         );
         assert_eq!(small.faults[0], plan.faults[0]);
+    }
+
+    #[test]
+    fn retries_end_early_if_the_plan_fails_under_every_seed() {
+        let text = "nodes 3\nat 2s crash n1 n2\nexpect gap <= 1s\nend at 9s";
+        let plan = Plan::from_text("t", text).unwrap();
+        let runs = |retime, threads| {
+            let config = ShrinkConfig {
+                retime,
+                threads,
+                ..CONFIG
+            };
+            shrink(&plan, config).unwrap().runs
+        };
+        assert!(runs(200, 1) < 100);
+        assert_eq!(runs(200, 1), runs(200, 3));
     }
 
     #[test]

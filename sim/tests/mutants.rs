@@ -133,6 +133,19 @@ fn a_plan_that_fails_shrinks_to_a_few_faults_and_still_fails() {
 }
 
 #[test]
+fn plan_with_transactions_is_cut_off_after_its_violation() {
+    let text = "nodes 2\nmutant guesses-when-in-doubt\ntransactions every 20ms\n\
+                at 2s crash leader, restart after 3ms\nend at 60s";
+    let mut plan = Plan::from_text("the test", text).expect("a plan");
+    let shrunk = (0..100).find_map(|seed| {
+        plan.seed = seed;
+        shrink::shrink(&plan, shrink::ShrinkConfig::default())
+    });
+    let end = shrunk.expect("a seed catches the mutant").plan.end;
+    assert!(end.ms() < 30_000, "{end}");
+}
+
+#[test]
 fn majority_that_waits_for_an_isolated_node_is_caught() {
     let text = r#"
         scenario "a core and one outside"

@@ -28,7 +28,7 @@ pub(super) struct Shrink {
     /// The seed; without it the one that the file names, or 1.
     #[arg(long)]
     seed: Option<u64>,
-    /// Timings under which each smaller plan is tried.
+    /// The most timings under which a smaller plan is tried.
     #[arg(long, default_value_t = 32)]
     retime: usize,
     /// Begin no new attempt after this many runs.

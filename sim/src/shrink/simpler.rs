@@ -132,7 +132,7 @@ fn earlier(plan: &Plan) -> Vec<Plan> {
     candidates
 }
 
-fn fewer_clients(plan: &Plan) -> Vec<Plan> {
+pub(super) fn fewer_clients(plan: &Plan) -> Vec<Plan> {
     let mut candidates = Vec::new();
     for (clients, zombies) in [(0, 0), (1, 0), (1, 1), (u32::MAX, 0)] {
         candidates.extend(changed(plan, |it| {
