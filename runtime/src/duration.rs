@@ -23,11 +23,11 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 
 /// Formats a duration for [`parse_duration`], in the largest unit that loses nothing.
 pub(crate) fn duration_text(duration: Duration) -> String {
-    let micros = duration.as_micros();
-    match () {
-        () if micros.is_multiple_of(1_000_000) => format!("{}s", micros / 1_000_000),
-        () if micros.is_multiple_of(1000) => format!("{}ms", micros / 1000),
-        () => format!("{micros}us"),
+    match duration.as_nanos() {
+        nanos if nanos.is_multiple_of(1_000_000_000) => format!("{}s", nanos / 1_000_000_000),
+        nanos if nanos.is_multiple_of(1_000_000) => format!("{}ms", nanos / 1_000_000),
+        nanos if nanos.is_multiple_of(1000) => format!("{}us", nanos / 1000),
+        nanos => format!("{nanos}ns"),
     }
 }
 
@@ -36,4 +36,16 @@ pub(crate) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Dur
     let text = String::deserialize(deserializer)?;
     let malformed = || format!("\"{text}\" is no time; write it like \"500ms\" or \"2s\"");
     parse_duration(&text).ok_or_else(|| serde::de::Error::custom(malformed()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duration_is_printed_as_it_was_written() {
+        for text in ["0s", "90s", "1500ms", "1001us", "1000000500ns"] {
+            assert_eq!(duration_text(parse_duration(text).unwrap()), text);
+        }
+    }
 }
