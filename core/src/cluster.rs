@@ -1,4 +1,4 @@
-//! The cluster as one node knows it: a read-only view over the owners of the facts.
+//! The cluster as one node knows it: a read-only view over the subsystems that own each fact.
 //!
 //! | fact | owner |
 //! |---|---|
@@ -8,10 +8,10 @@
 //! | who holds a role, drains, is removed | the control [`State`] |
 //! | who has a direct connection | the node's table of connections |
 //!
-//! `health`, `placement` and `balance` read these facts here. An input tells them that something
-//! has changed. The view then shows the owner after its whole step, which may be ahead of that
-//! input: if a node restarts, it shows the new boot already when the old one is reported to have
-//! left.
+//! `health`, `placement` and `balance` read these facts here. An input notifies them of a change.
+//! By then the owning subsystem has finished its whole step, so the view may be ahead of that
+//! input: when a peer restarts, the view already shows its new boot while the input reports that
+//! the old boot has left.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -25,40 +25,40 @@ use crate::raft::{self, Raft};
 use crate::time::Time;
 use crate::voters::Voters;
 
-/// The facts of the cluster, each at its owner.
+/// A read-only view of the cluster, borrowed from the subsystems of one node.
 #[derive(Clone, Debug)]
 pub struct Cluster<'a> {
     /// This node.
     pub me: Peer,
-    /// Who is alive, in which zone, and whether it is a witness.
+    /// The members, with their liveness, zones and witness flags.
     pub membership: &'a Membership,
-    /// What nodes publish about themselves.
+    /// The state that nodes publish about themselves.
     pub gossip: &'a Gossip,
-    /// The nodes with a connection that no relay forwards.
+    /// The nodes with a direct (not relayed) connection.
     pub direct: &'a IdSet<NodeId>,
-    /// Who holds which role, who drains, and who is removed.
+    /// The control state: role holders, draining nodes and removed nodes.
     pub state: &'a State,
-    /// Who leads, if that is known.
+    /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The former leader handed over to that one. Only voters know it.
+    /// The current term began with a leadership transfer. Only voters know this.
     pub is_by_transfer: bool,
     /// This node leads, and has applied an entry of its own term.
     pub is_leading: bool,
     /// This node, or the leader that it follows, has a majority behind it.
     pub has_quorum: bool,
-    /// Who votes.
+    /// The current voter configuration.
     pub voters: &'a Voters,
     /// The voters that the leader does not replicate to, because they do not answer or lack the
     /// entry that began a running rolling restart. Only the leader knows them.
     pub behind: BTreeSet<NodeId>,
     /// When other nodes last asked this leader whether they still hold their roles.
     pub lease_requests: Option<&'a BTreeMap<NodeId, Time>>,
-    /// Who is to leave the cluster.
+    /// The nodes that are leaving the cluster.
     pub leaving: &'a BTreeSet<NodeId>,
 }
 
 impl<'a> Cluster<'a> {
-    /// The view of a node whose parts these are.
+    /// Builds the view from the subsystems of a node.
     #[must_use]
     pub fn of(
         now: Time,
@@ -101,13 +101,13 @@ impl<'a> Cluster<'a> {
         members.filter(|member| member.state.is_live() || member.node == self.me.node)
     }
 
-    /// What is known of a node that is a live member.
+    /// The member record of a node, if it is live.
     pub(crate) fn live_member(&self, node: NodeId) -> Option<Member> {
         let member = self.membership.member(node);
         member.filter(|member| member.state.is_live() || node == self.me.node)
     }
 
-    /// Whether this very boot is a live member.
+    /// Whether exactly this boot is a live member.
     pub(crate) fn is_live(&self, peer: Peer) -> bool {
         self.live_member(peer.node)
             .is_some_and(|it| it.peer() == peer)
@@ -124,17 +124,18 @@ impl<'a> Cluster<'a> {
         member.is_some_and(|member| member.state == membership::State::Left)
     }
 
-    /// Whether a node has a connection with this one that no relay forwards.
+    /// Whether a node has a direct (not relayed) connection to this node.
     pub(crate) fn is_direct(&self, node: NodeId) -> bool {
         self.direct.contains(&node)
     }
 
-    /// What a boot has published under a key of its gossip state.
+    /// The value that a boot has published under a key of its gossip state.
     pub(crate) fn published(&self, peer: Peer, key: &str) -> Option<&'a Payload> {
         self.gossip.value(peer, key)
     }
 
-    /// Whether the control log drains a boot, also for its turn in a rolling restart.
+    /// Whether the control state marks a boot as draining, including for its turn in a rolling
+    /// restart.
     pub(crate) fn is_draining(&self, peer: Peer) -> bool {
         self.state.placement().is_draining(peer)
     }
@@ -189,7 +190,7 @@ pub(crate) mod testing {
     use crate::membership::testing::alone;
     use crate::seed::{Seed, Stream};
 
-    /// The owners of the facts, for the tests of those who read them.
+    /// The subsystems behind a [`Cluster`], for the tests of modules that read it.
     #[derive(Clone)]
     pub(crate) struct Owners {
         pub(crate) me: Peer,
@@ -205,7 +206,7 @@ pub(crate) mod testing {
     }
 
     impl Owners {
-        /// Those of a node that knows no other.
+        /// The subsystems of a node that knows no other node.
         pub(crate) fn new(me: Peer) -> Owners {
             let random = Seed::from_number(1).stream(Stream::Gossip);
             Owners {

@@ -6,7 +6,7 @@ use core::fmt;
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
-    /// Nothing was given.
+    /// The name is empty.
     #[error("{what} is empty")]
     Empty {
         /// The kind of name.
@@ -23,14 +23,14 @@ pub enum NameError {
         max: usize,
     },
     /// A character outside `a-z 0-9 -`, or a dash at an end.
-    #[error("{what} must consist of a-z, 0-9 and inner dashes, to stand in a certificate")]
+    #[error("{what} must consist of a-z, 0-9 and inner dashes, to be valid in a certificate")]
     Malformed {
         /// The kind of name.
         what: &'static str,
     },
 }
 
-/// The message, for a `main` that returns it.
+/// Prints the message, so that a `main` that returns this error shows readable text.
 impl fmt::Debug for NameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -1,5 +1,5 @@
 //! A Merkle tree (hash tree) over a table with one row per node: two nodes that hold such a table
-//! find the rows in which they differ, at the cost of what differs.
+//! find the rows in which they differ, at a cost that depends on the number of differences.
 //!
 //! The tree has one level: a root and 64 parts. A node's row belongs to the part that its hashed id
 //! names. Example: of 1000 rows, one differs. The roots differ (8 bytes), one of 64 parts differs

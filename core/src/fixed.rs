@@ -1,17 +1,17 @@
-//! Fixed-point numbers: the core knows no floats, so that every platform computes the same scores.
+//! Fixed-point numbers: the core uses no floats, so that every platform computes the same scores.
 
 use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A share of one thousand, 0..=1000; 1000 is the whole.
+/// A fraction in thousandths, 0..=1000.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Permille(u16);
 
 impl Permille {
-    /// Clamps to the whole.
+    /// Clamps `value` to 1000.
     #[must_use]
     pub const fn new(value: u16) -> Permille {
         Permille(if value > 1000 { 1000 } else { value })
@@ -30,8 +30,8 @@ impl fmt::Display for Permille {
     }
 }
 
-/// The decimal digits of `n`: `1 + floor(log10(n))`, 1 for 0. SWIM's spreading factors grow with
-/// it.
+/// The decimal digits of `n`: `1 + floor(log10(n))`, 1 for 0. SWIM's retransmission limits grow
+/// with it.
 #[must_use]
 pub const fn digits(n: u64) -> u32 {
     match n.checked_ilog10() {
@@ -40,8 +40,8 @@ pub const fn digits(n: u64) -> u32 {
     }
 }
 
-/// The decimal logarithm of `n` in thousandths, rounded down; 0 for 0 and 1. Read off between
-/// powers of two along the chord, so at most 26 thousandths too small.
+/// The decimal logarithm of `n` in thousandths, rounded down; 0 for 0 and 1. It interpolates
+/// linearly between powers of two, so it is at most 26 thousandths too small.
 #[must_use]
 pub const fn log10_permille(n: u64) -> u32 {
     /// `log10(2)` in millionths.

@@ -1,4 +1,4 @@
-//! Durations, counted by their magnitude.
+//! A histogram of durations with power-of-two buckets.
 
 use core::time::Duration;
 

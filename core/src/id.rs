@@ -1,4 +1,4 @@
-//! The names of things: newtypes, so that a term is never taken for an index.
+//! Identifiers and names. Each is a newtype, so that a term cannot be mistaken for an index.
 
 use alloc::string::String;
 use core::fmt;
@@ -45,24 +45,23 @@ number!(
     LogIndex, ""
 );
 number!(
-    /// A fencing epoch: the log index of the grant it stands for, so it is unique and only grows.
-    /// In a later generation of the cluster that number is added, so that it also is above all
-    /// epochs that were lost.
+    /// A fencing epoch: the log index of a role's grant, so it is unique and only grows. After a
+    /// disaster recovery the [`Generation`] is added, so that it also exceeds all lost epochs.
     Epoch, "e"
 );
 number!(
-    /// Tells apart clusters that were bootstrapped under the same name. The first leader draws it
+    /// Distinguishes clusters that were bootstrapped under the same name. The first leader draws it
     /// at random and writes it into the first entry of the log.
     BootstrapId, "b"
 );
 number!(
-    /// Which generation of its cluster a log belongs to: 0 since the cluster was bootstrapped. Each
-    /// recovery from a lost majority or from a backup begins another one, numbered by the time in
-    /// microseconds since 1970. Nodes of different generations refuse each other.
+    /// Which generation of its cluster a log belongs to: 0 after the bootstrap. Each recovery from
+    /// a lost majority or from a backup begins another one, numbered by the time in microseconds
+    /// since 1970. Nodes of different generations refuse each other.
     Generation, "g"
 );
 number!(
-    /// A position in the one ordered stream of durable records.
+    /// A log sequence number: a position in a node's stream of durable records.
     Lsn, ""
 );
 number!(
@@ -100,7 +99,8 @@ impl Ticket {
 )]
 pub struct Incarnation(pub u64);
 
-/// The highest boot that comes from a clock: the year 2144, in units of 10 ms since 1970.
+/// The highest boot number that is derived from the wall clock: the year 2144, in units of 10 ms
+/// since 1970.
 pub const CLOCK_BOOT_MAX: u64 = 1 << 39;
 
 impl Incarnation {
@@ -113,7 +113,7 @@ impl Incarnation {
         Incarnation((if boot > max { max } else { boot }) << Self::REFUTATION_BITS)
     }
 
-    /// Which start of the process this is.
+    /// The boot number, which grows with each start of the process.
     #[must_use]
     pub const fn boot(self) -> u64 {
         self.0 >> Self::REFUTATION_BITS
@@ -143,7 +143,7 @@ impl fmt::Display for Incarnation {
 pub struct Peer {
     /// The id in its certificate, the same for all its boots.
     pub node: NodeId,
-    /// Which start of its process.
+    /// The boot number, which grows with each start of its process.
     pub boot: u64,
 }
 
@@ -153,8 +153,8 @@ impl fmt::Display for Peer {
     }
 }
 
-/// ASCII of at most `N` bytes in place, so that a copy allocates nothing. The order of bytes with
-/// zeros after them is the order of the texts.
+/// An ASCII string of at most `N` bytes, stored inline so that a clone allocates nothing. It is
+/// padded with zeros, so the derived order equals the order of the strings.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Inline<const N: usize> {
     text: [u8; N],
@@ -197,8 +197,8 @@ macro_rules! name {
             pub const MAX_LEN: usize = $max;
             const WHAT: &'static str = $what;
 
-            /// Checks and wraps a name: 1 to [`Self::MAX_LEN`] of `a-z 0-9 -`, neither first nor
-            /// last a dash, so that it can stand as a DNS label in a certificate and never carries
+            /// Checks and wraps a name: 1 to [`Self::MAX_LEN`] of `a-z 0-9 -`, with no dash at
+            /// either end, so that it is a valid DNS label in a certificate and never carries
             /// control characters into a log.
             ///
             /// # Errors
@@ -261,8 +261,8 @@ name!(
     ClusterId(String), "cluster id", 32
 );
 name!(
-    /// A role that one node at a time may hold, such as `primary`. Only in the names of roles a
-    /// slash may come between two parts, as in `orders/primary`.
+    /// A role that one node at a time may hold, such as `primary`. Unlike other names, a role name
+    /// may contain inner slashes, as in `orders/primary`.
     RoleName(Inline<63>), "role", 63
 );
 
@@ -283,7 +283,7 @@ name!(
     Zone(String), "zone", 63
 );
 name!(
-    /// What an operator or a client is called in its certificate, such as `anna`.
+    /// The name of an operator or a client in its certificate, such as `anna`.
     HolderName(String), "name of an operator or client", 48
 );
 
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn names_stand_as_dns_labels() {
+    fn names_are_valid_dns_labels() {
         assert!(ClusterId::new("prod-a").is_ok() && RoleName::new("7").is_ok());
         assert_eq!(Zone::new(""), Err(NameError::Empty { what: "zone" }));
         assert_eq!(

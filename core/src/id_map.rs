@@ -48,9 +48,9 @@ ids!(NodeId, LinkId, ClientId);
 /// A map that iterates in the order of its keys. Its methods resemble those of a `BTreeMap`.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct IdMap<K, V> {
-    /// By number. The last one is not empty, so equal maps have equal pages.
+    /// Indexed by page number. The last page is not empty, so equal maps have equal pages.
     low: Vec<Page<V>>,
-    /// By number. None is empty.
+    /// Keyed by page number. No page is empty.
     high: BTreeMap<u64, Page<V>>,
     len: usize,
     key: PhantomData<K>,
@@ -180,7 +180,7 @@ impl<K: Id, V> IdMap<K, V> {
         &mut page.values[index]
     }
 
-    /// Sets the value of a key, and returns the one that it had.
+    /// Sets the value of a key, and returns its previous value.
     #[inline]
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         if let Some(old) = self.get_mut(&key) {

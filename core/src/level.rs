@@ -1,21 +1,22 @@
-//! The feature level: what the cluster may use of what its builds know.
+//! The feature level: which features of its builds the cluster may use.
 //!
 //! While a cluster is upgraded node by node, builds of two versions work together, and the newer
-//! ones must not say what the older ones do not understand. So the control state holds a *level*,
-//! equal on all nodes. A feature that other nodes must understand is used only at the level that
-//! introduces it. An operator raises the level when every node is upgraded and no rollback is
-//! planned.
+//! ones must not send messages or entries that the older ones cannot decode. So the control state
+//! holds a *level*, equal on all nodes. A feature that other nodes must understand is used only at
+//! the level that introduces it. An operator raises the level when every node is upgraded and no
+//! rollback is planned.
 //!
-//! Each build knows a range of levels, and each node announces its range to the other members. It
-//! is not the version of the wire: that one is agreed on anew by the two ends of each connection,
-//! and says how bytes are laid out; the level is one for the whole cluster, and says what may be
-//! asked for.
+//! Each build supports a range of levels, and each node announces its range to the other members.
+//! The level is not the wire version. The two ends of each connection negotiate that version, and
+//! it defines the byte layout. The level applies to the whole cluster, and defines which requests
+//! are allowed.
 //!
-//! * I1: the level in force only rises, and to exactly what was asked.
-//! * I2: a node acts on a log only while it knows the level in force: it halts rather than skip
-//!   what it would misread.
+//! * I1: the level in force only rises, and to exactly the requested level.
+//! * I2: a node acts on a log only while it supports the level in force: it halts rather than skip
+//!   entries that it would misread.
 //!
-//! Deliberately absent: a way back. What was written under a level may need it to be read.
+//! Deliberately absent: lowering the level. Data that was written at a level may be unreadable
+//! below it.
 
 use core::fmt;
 
@@ -28,9 +29,9 @@ use crate::id::NodeId;
 pub struct Level(pub u8);
 
 impl Level {
-    /// What every build knows. A control log that says nothing of levels is at this one.
+    /// The level that every build supports. A control log starts at this level.
     pub const FIRST: Level = Level(1);
-    /// Nodes that do not lead ask the leader what a linearizable read must see.
+    /// Nodes that do not lead ask the leader for the read index of a linearizable read.
     pub const FORWARDED_READS: Level = Level(2);
 }
 
@@ -46,7 +47,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// The levels that a build knows, both ends included.
+/// The levels that a build supports, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LevelRange {
@@ -57,7 +58,7 @@ pub struct LevelRange {
 }
 
 impl LevelRange {
-    /// What this build knows.
+    /// The levels that this build supports.
     pub const OURS: LevelRange = LevelRange {
         min: Level::FIRST,
         max: Level::FORWARDED_READS,
@@ -68,7 +69,7 @@ impl LevelRange {
         max: Level::FIRST,
     };
 
-    /// Whether the build knows this level.
+    /// Whether the build supports this level.
     #[must_use]
     pub fn contains(self, level: Level) -> bool {
         (self.min..=self.max).contains(&level)
@@ -91,7 +92,7 @@ impl fmt::Display for LevelRange {
     }
 }
 
-/// A build cannot work in a cluster, because it does not know the level in force there.
+/// A build cannot work in a cluster, because it does not support the level in force there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[error(
     "{level} is in force in the cluster, and the node's build knows {knows}: start a build that \
@@ -100,28 +101,29 @@ impl fmt::Display for LevelRange {
 pub struct Incompatible {
     /// The level in force.
     pub level: Level,
-    /// What the build knows.
+    /// The levels that the build supports.
     pub knows: LevelRange,
 }
 
 /// Why the level is not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum RaiseRefused {
-    /// This one or a later one is in force. There is no way back.
+    /// The requested level or a higher one is in force, and a level is never lowered.
     #[error("{0} is in force, and never lowered")]
     InForce(Level),
-    /// The leader's own build does not know it.
+    /// The leader's own build does not support the requested level.
     #[error("the leader's build knows {0}")]
     Unknown(LevelRange),
-    /// This leader has not been connected to a voter yet, and does not know what its build knows.
+    /// This leader has not been connected to a voter yet, and does not know which levels it
+    /// supports.
     #[error("{0} votes and was not connected yet: start it, or demote it")]
     Unconnected(NodeId),
-    /// A voter, or a member that may be alive, does not know it.
+    /// A voter, or a member that may be alive, does not support the requested level.
     #[error("the build of {node} knows {knows}: upgrade it, or remove it from the cluster")]
     Unsupported {
         /// The voter or member.
         node: NodeId,
-        /// What its build knows.
+        /// The levels that its build supports.
         knows: LevelRange,
     },
 }

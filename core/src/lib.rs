@@ -1,9 +1,9 @@
 //! The deterministic, sans-IO state machine of Quorate.
 //!
 //! A [`Node`](node::Node) holds all the logic of one cluster node: SWIM membership, Raft election
-//! and control log, role failover and the routing snapshot. It reaches no clock, socket, thread,
-//! file or global random source. A driver owns it and turns its actions into I/O. This one runs a
-//! cluster of one node on a clock that jumps and a disk that forgets, until a command is committed:
+//! and control log, role failover and the routing snapshot. It uses no clock, socket, thread, file
+//! or global random source. A driver owns it and turns its actions into I/O. The driver below runs
+//! a cluster of one node, with a simulated clock and no real disk, until a command is committed:
 //!
 //! ```
 //! use std::collections::VecDeque;
@@ -84,17 +84,17 @@ mod sum;
 pub mod time;
 pub mod voters;
 
-// Layer 1: the owners of the facts, and the connections. Only gossip imports another: membership.
+// Layer 1: the subsystems. None imports another, except that gossip imports membership.
 pub mod control;
 pub mod gossip;
 pub mod membership;
 pub mod raft;
 pub mod transport;
 
-// Layer 2: the read-only view over those owners.
+// Layer 2: the read-only view over those subsystems.
 pub mod cluster;
 
-// Layer 3: what is built on the view, or on the control state.
+// Layer 3: modules that build on the view, or on the control state.
 pub mod balance;
 pub mod health;
 pub mod placement;

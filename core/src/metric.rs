@@ -18,7 +18,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// What a number means over time.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// Only grows.
@@ -39,13 +39,13 @@ pub enum Area {
     Balance,
     /// Roles, sessions, transactions, restarts.
     Failover,
-    /// Links between nodes, and checks of the whole.
+    /// Links between nodes, and health checks of the cluster.
     Health,
     /// Consensus.
     Raft,
     /// The commands of the control log.
     Control,
-    /// What nodes write about themselves.
+    /// The state that nodes publish about themselves.
     State,
 }
 
@@ -66,17 +66,17 @@ impl Area {
     }
 }
 
-/// One number.
+/// One metric with its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Metric {
-    /// What it is about.
+    /// The subsystem that it belongs to.
     pub area: Area,
     /// Its name, stable over versions.
     pub name: &'static str,
-    /// What it counts, in a sentence.
+    /// Its help text.
     pub help: &'static str,
-    /// What it means over time.
+    /// Whether it is a counter or a gauge.
     pub kind: Kind,
     /// Its value.
     pub value: u64,
@@ -128,7 +128,8 @@ pub fn join(lists: impl IntoIterator<Item = List>) -> List {
     all
 }
 
-/// Declares a struct of metrics. `parts` are such structs too, and `fields` are no metrics.
+/// Declares a struct of metrics. `parts` are nested structs of metrics, and `fields` are plain
+/// fields.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! declare_metrics {

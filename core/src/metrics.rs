@@ -1,10 +1,10 @@
-//! All numbers of a node: the counters of its subsystems, and the gauges that it reads from them.
+//! All metrics of a node: the counters of its subsystems, and the gauges that it reads from them.
 
 use crate::metric::metrics;
 use crate::{control, gossip, health, membership, placement, raft};
 
 metrics! {
-    /// All numbers of a node at one moment.
+    /// All metrics of a node at one moment.
     #[derive(Copy, Hash)]
     pub struct Metrics {
         /// Messages of other nodes that broke a rule.
@@ -29,7 +29,7 @@ metrics! {
         applied_index: Gauge in Raft,
         /// 1 while a write to the log has taken over 500 ms and has not ended.
         is_disk_stalled: Gauge in Raft,
-        /// Bytes of what nodes wrote about themselves.
+        /// Bytes of the state that nodes have published about themselves.
         state_bytes: Gauge in State,
         /// The feature level in force.
         feature_level: Gauge in Control,

@@ -1,7 +1,7 @@
 //! Mutants: deliberate bugs that the simulator's checkers must catch. A checker that catches none
 //! proves nothing.
 //!
-//! This file lists the mutants inside the core; the simulator's faulty hosts are the others. In
+//! This file lists the mutants inside the core; the simulator defines more, as faulty hosts. In
 //! production code a mutant is one `mutant!(Name)`, which is true while that mutant is active.
 //!
 //! One mutant at a time is active, in the thread that runs the simulation. Without the feature
@@ -36,8 +36,8 @@ mod list {
         static ACTIVE: Cell<Option<Mutant>> = const { Cell::new(None) };
     }
 
-    /// From now on this mutant alone is active in the machines that this thread steps; with `None`
-    /// they work as they should.
+    /// Activates this mutant alone in the state machines that this thread steps. `None` restores
+    /// the correct behaviour.
     pub fn activate(mutant: Option<Mutant>) {
         ACTIVE.set(mutant);
     }
@@ -66,7 +66,7 @@ mod list {
                     }
                 }
 
-                /// What is wrong with it, in a sentence.
+                /// A one-sentence description of the bug.
                 #[must_use]
                 pub const fn about(self) -> &'static str {
                     match self {
@@ -94,25 +94,25 @@ mod list {
         LeaseOutlivesPromise => "lease-outlives-promise",
         /// An old "alive" overrides a suspicion or a death of the same incarnation.
         OldAliveResurrects => "old-alive-resurrects",
-        /// A node takes any number of members that have never been in contact with it.
+        /// A node accepts any number of members that have never been in contact with it.
         TakesAllHearsay => "takes-all-hearsay",
-        /// A refusal for a stale epoch answers every retry of the request.
+        /// A refusal for a stale epoch is cached, and returned for every retry of the request.
         RemembersStaleRefusals => "remembers-stale-refusals",
         /// A write is accepted under any epoch.
         WriteWithoutEpochCheck => "write-without-epoch-check",
         /// A role is granted whatever its epoch is.
         GrantWithoutCompareAndSet => "grant-without-compare-and-set",
-        /// What waits for a connection has no bound.
+        /// The queue of messages that wait for a connection is unbounded.
         OutboxUnbounded => "outbox-unbounded",
         /// A node that reaches all members again does not withdraw its list of unreachable ones.
         UnreachableNeverWithdrawn => "unreachable-never-withdrawn",
         /// A connection delivers a message twice.
         DeliversTwice => "delivers-twice",
-        /// A connection that takes over does not send again what is not acknowledged.
+        /// A new connection does not retransmit the unacknowledged messages of the old one.
         ForgetsOnReconnect => "forgets-on-reconnect",
-        /// What a stream's reader has not read counts against all messages of the class.
+        /// The unread data of one stream uses up the credit of all messages of its class.
         StreamsShareCredit => "streams-share-credit",
-        /// Bulk whose turn it is goes on until none of it waits.
+        /// Bulk traffic keeps its turn until its queue is empty.
         BulkKeepsItsTurn => "bulk-keeps-its-turn",
     }
 }

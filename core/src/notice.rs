@@ -30,13 +30,13 @@ pub enum Notice {
     Membership(membership::Notice),
     /// Term, role or leader changed.
     Leadership(raft::SoftState),
-    /// Other voters are in force, as of the end of this node's log.
+    /// The voters have changed: this is the last configuration in this node's log.
     Voters(Voters),
     /// Diagnostics of consensus.
     Raft(raft::Notice),
     /// The partition status of the cluster, as this node sees it, changed.
     Partition(PartitionStatus),
-    /// State that nodes write about themselves changed.
+    /// State that nodes publish about themselves changed.
     State(gossip::StateEvent),
     /// A message of gossip broke a rule; it was ignored.
     GossipFault {
@@ -45,7 +45,7 @@ pub enum Notice {
         /// What was wrong.
         fault: gossip::PeerFault,
     },
-    /// A role changed hands in the control log.
+    /// A role was granted or released in the control log.
     RoleChanged {
         /// The role that was granted or released.
         role: RoleName,
@@ -56,7 +56,7 @@ pub enum Notice {
     },
     /// Placement: nodes that drain and restart, advice in a partition.
     Placement(placement::Notice),
-    /// A node that has not joined sends what only members may send. That is dropped.
+    /// A node that has not joined sent a message that only members may send.
     NotAdmitted {
         /// The sender, whose message was dropped.
         node: NodeId,
@@ -76,14 +76,14 @@ pub enum Notice {
     /// These buckets of sessions have another owner, backup or target. They are in the order of
     /// the log, and one may occur several times.
     SessionsPlaced(Vec<(u16, Bucket)>),
-    /// These processes commit transactions under no earlier epochs than these. What they had not
-    /// committed until now is aborted.
+    /// Each of these coordinators now commits transactions only under the given epoch or a later
+    /// one. Its uncommitted transactions of earlier epochs are aborted.
     Coordinators(Vec<(Peer, Epoch)>),
-    /// A node is rejected: its build does not know the feature level in force.
+    /// A node is rejected: its build does not support the feature level in force.
     Incompatible {
         /// The rejected node.
         node: NodeId,
-        /// The level in force, and the levels that the node knows.
+        /// The level in force, and the levels that the node supports.
         incompatible: Incompatible,
     },
     /// A link became better or worse.

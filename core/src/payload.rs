@@ -17,7 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub struct Payload {
     /// `None` if there are no bytes: nothing is shared then.
     block: Option<Arc<[u8]>>,
-    /// How many bytes of the block come before them, and after them.
+    /// How many bytes of the block lie before and after this payload's bytes.
     before: u32,
     after: u32,
 }
@@ -50,7 +50,7 @@ impl Payload {
         }
     }
 
-    /// Some of the bytes, without a copy. They keep the whole block alive.
+    /// A range of the bytes, without a copy. The slice keeps the whole block alive.
     #[inline]
     pub(crate) fn slice(&self, range: Range<usize>) -> Payload {
         let before = u32::try_from(self.before as usize + range.start);

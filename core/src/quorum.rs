@@ -1,4 +1,4 @@
-//! Quorum arithmetic, alone in a leaf (Raft thesis §3.6.2, §4.3).
+//! Quorum arithmetic (Raft thesis §3.6.2, §4.3).
 //!
 //! Majorities only: a set of voters decides when more than half of it agrees. The empty set never
 //! decides, so a node that knows no voters can neither elect nor commit.
@@ -14,17 +14,18 @@ use crate::settings::settings;
 /// The outcome of a vote, from the worst to the best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verdict {
-    /// Too many said no for yes to reach a majority.
+    /// So many voters refused that no majority is possible.
     #[default]
     Lost,
     /// Still open.
     Pending,
-    /// A majority said yes.
+    /// A majority granted the vote.
     Won,
 }
 
 impl Verdict {
-    /// One voter's answer, `None` for silence. A vote ends as the best one that a majority reaches.
+    /// One voter's answer, `None` if it has not answered. A vote's outcome is the best verdict that
+    /// a majority reaches.
     pub(crate) fn of(answer: Option<bool>) -> Verdict {
         match answer {
             Some(false) => Verdict::Lost,
@@ -40,13 +41,14 @@ pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Counts a vote: `answer` tells what each voter said, `None` for silence.
+/// Counts a vote: `answer` returns each voter's answer, or `None` if it has not answered.
 #[must_use]
 pub fn tally(voters: &BTreeSet<NodeId>, mut answer: impl FnMut(NodeId) -> Option<bool>) -> Verdict {
     reached(voters, |voter| Verdict::of(answer(voter)))
 }
 
-/// The highest value that a majority of `voters` has reached: of match indexes, the commit index.
+/// The highest value that a majority of `voters` has reached. For match indexes, this is the commit
+/// index.
 #[must_use]
 pub fn reached<T: Ord + Copy + Default>(
     voters: &BTreeSet<NodeId>,
@@ -69,13 +71,13 @@ pub fn reached<T: Ord + Copy + Default>(
 }
 
 settings! {
-    /// When a cluster counts as able to serve, beside a majority of its voters.
+    /// What a cluster needs to count as able to serve, in addition to a majority of its voters.
     pub struct Policy in "quorum" {
         /// With fewer live nodes, voters and others, the health checks report that there is no
         /// quorum. Elections and writes do not depend on it.
         nodes_min: usize = 1; 0 => 16_384;
-        /// The same for the number of zones with live nodes; nodes without a zone count as one
-        /// together.
+        /// Like `nodes_min`, for the number of zones with live nodes. All nodes without a zone
+        /// count as one zone.
         zones_min: usize = 1; 0 => 16_384;
     }
 }
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_decides_without_voters() {
+    fn empty_set_of_voters_never_decides() {
         assert_eq!(tally(&voters(0), |_| Some(true)), Verdict::Lost);
         assert_eq!(reached(&voters(0), |_| LogIndex(9)), LogIndex(0));
     }

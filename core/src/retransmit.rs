@@ -1,12 +1,12 @@
 //! The queue of changes to disseminate (SWIM §4.1): each change is sent a bounded number of times,
 //! the least sent first, then the newest.
 //!
-//! The queue holds ids of nodes, not changes: what is sent is always the current state of a node,
-//! so a newer change replaces the older one by itself. `membership` sends beliefs about members
-//! from such a queue, `gossip` the versions of their keys.
+//! The queue holds ids of nodes, not changes: a message always carries the current state of a node,
+//! so a newer change replaces the older one by itself. `membership` sends member updates from such
+//! a queue, `gossip` the versions of their keys.
 //!
-//! In a large queue, receiving a change from someone else counts as sending it: a change that
-//! everyone repeats is known (the counters with feedback of Demers et al. 1987, §1.4).
+//! In a large queue, receiving a change from another node counts as sending it: a change that many
+//! nodes repeat has already spread (the counters with feedback of Demers et al. 1987, §1.4).
 //!
 //! Invariant: at most one entry per node, so the queue never outgrows the table of members.
 
@@ -19,7 +19,7 @@ use crate::id_map::IdMap;
 
 /// With more entries than this, a received change counts as a sent one.
 const LARGE_QUEUE: usize = 64;
-/// How many sendings one receipt counts for in a large queue: the sender sends to others as well.
+/// In a large queue, one receipt counts as this many sends: the sender sends to others as well.
 const SENDS_PER_RECEIPT: u32 = 4;
 
 /// Which nodes' changes are still to be sent, and how often each was.
@@ -34,7 +34,7 @@ pub(crate) struct RetransmitQueue {
 struct Entry {
     sent: u32,
     age: u64,
-    /// The sendings that receipts count for since the change was sent last.
+    /// The sends credited for receipts since the change was last sent.
     received: u32,
 }
 
@@ -58,8 +58,8 @@ impl RetransmitQueue {
         self.order.insert((entry.sent, Reverse(entry.age), node));
     }
 
-    /// Someone else sent the same change. It counts only in a large queue: where one message takes
-    /// the whole queue, sending costs nothing, and every repetition helps where messages are lost.
+    /// Another node sent the same change. This counts only in a large queue: a small one fits into
+    /// one message, so repeating a change costs nothing and helps against message loss.
     pub(crate) fn on_received(&mut self, node: NodeId) {
         if self.entries.len() <= LARGE_QUEUE {
             return;

@@ -11,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-/// What all randomness of a node is derived from. Production draws it from the operating system, a
+/// The source of all randomness of a node. Production draws it from the operating system, a
 /// simulation from its own seed; a recording keeps it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Seed([u8; 32]);
@@ -35,7 +35,7 @@ pub enum Stream {
     Discovery = 7,
     /// The id of a new log.
     LogId = 8,
-    /// The simulator: what a seed expands to.
+    /// The simulator: the plan that a seed generates.
     Plan = 100,
     /// The simulator: latencies and losses.
     Network = 101,
@@ -62,7 +62,7 @@ impl Seed {
         Seed(bytes)
     }
 
-    /// The seed of one part (a node, a connection) of whatever this seed stands for.
+    /// Derives an independent seed for one part, such as a node or a connection.
     #[must_use]
     pub fn part(&self, number: u64) -> Seed {
         let mut rng = ChaCha8Rng::from_seed(self.0);

@@ -156,7 +156,7 @@ macro_rules! settings {
     };
 }
 
-/// The last of one or two values: what a preset says, or else what the first one does.
+/// The last of one or two values: the preset's own value if it has one, or else that of `lan`.
 macro_rules! last {
     ($first:expr) => {
         $first

@@ -1,8 +1,8 @@
-//! Checksums of what is kept or sent in pieces.
+//! Checksums for log records, snapshots and recordings.
 
 use twox_hash::XxHash3_64;
 
-/// A checksum. That of zeros is not zero, so a run of zeros is no frame.
+/// A checksum function. The checksum of zeros is not zero, so a run of zeros is no valid frame.
 pub(crate) type Sum = fn(&[u8]) -> u32;
 
 /// CRC-32C, which finds every error of a few bits: for the log and for snapshots.
@@ -21,7 +21,7 @@ fn crc32c_by_table(bytes: &[u8]) -> u32 {
     CRC32C.checksum(bytes)
 }
 
-/// The lower half of XXH3, for a tenth of the price: for recordings.
+/// The lower half of XXH3, at a tenth of the cost of CRC-32C: for recordings.
 pub(crate) fn xxh3(bytes: &[u8]) -> u32 {
     (XxHash3_64::oneshot(bytes) & 0xffff_ffff) as u32
 }
@@ -47,7 +47,7 @@ impl Digest {
         self.mix(XxHash3_64::oneshot(field));
     }
 
-    /// Each step can be undone, so two sequences that differ in one word never collide.
+    /// Each step is invertible, so two sequences that differ in one word never collide.
     fn mix(&mut self, word: u64) {
         let mixed = (self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = mixed ^ (mixed >> 32);

@@ -66,10 +66,10 @@ impl fmt::Display for Time {
     }
 }
 
-/// When a machine wants to be stepped next, and why: the answer to "who keeps waking us".
+/// When a state machine needs its next tick, and which timer causes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Deadline {
-    /// The moment; may lie in the past, then the machine is due now.
+    /// The time of the tick. A time in the past means that the tick is due now.
     pub at: Time,
     /// The purpose of the wake-up.
     pub why: Wake,
@@ -108,7 +108,7 @@ pub enum Wake {
     View,
     /// No message of a leader arrived for an election timeout.
     Election,
-    /// A node with a new log asks the others about it again.
+    /// A node with a new log repeats its `NewLog` query.
     Bootstrap,
     /// The leader's next heartbeat.
     Heartbeat,
@@ -118,13 +118,13 @@ pub enum Wake {
     QuorumCheck,
     /// A transfer of leadership has taken too long.
     Transfer,
-    /// A read that the leader was asked about must be given up.
+    /// A pending read times out, or the leader must confirm reads with a majority.
     Read,
-    /// Proposals of this moment are to be appended together.
+    /// The batched proposals are due to be appended.
     Append,
     /// A pending proposal must be resent or given up.
     Proposal,
-    /// The leader reviews where roles should live.
+    /// The leader reviews the placement of roles.
     Placement,
     /// The leader reviews the voters.
     VoterManagement,
@@ -134,11 +134,11 @@ pub enum Wake {
     Announce,
     /// A member may be unreachable, or a partition status may have settled.
     Reachability,
-    /// What a departed node wrote is due to be dropped.
+    /// The gossip state of a departed node is due to be dropped.
     Forget,
     /// A transaction waits for an answer.
     Transaction,
-    /// Something about sessions waits for an answer, or sessions may be idle.
+    /// A request about sessions waits for an answer, or sessions may be idle.
     Session,
     /// A connection's handshake, keep-alive or acknowledgement is due.
     Link,
@@ -152,7 +152,7 @@ pub struct Timer {
 }
 
 impl Timer {
-    /// Arms the timer, replacing any earlier moment.
+    /// Arms the timer, replacing any previous deadline.
     pub fn set(&mut self, at: Time) {
         self.at = Some(at);
     }
@@ -183,7 +183,7 @@ impl Timer {
         self.at = None;
     }
 
-    /// True exactly once per arming, when its moment has come; disarms.
+    /// True exactly once per arming, when the timer is due; disarms it.
     pub fn fire(&mut self, now: Time) -> bool {
         self.at.take_if(|at| *at <= now).is_some()
     }
@@ -201,7 +201,7 @@ impl Timer {
     }
 }
 
-/// One timer per key, ordered by moment, then key. Setting a key again replaces its moment.
+/// One timer per key, ordered by deadline, then key. Setting a key again replaces its deadline.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Timers<K: Ord> {
     queue: BTreeSet<(Time, K)>,
@@ -245,7 +245,7 @@ impl<K: Ord + Clone> Timers<K> {
         Some(key)
     }
 
-    /// The moment `key` is armed for.
+    /// The deadline of `key`, if it is armed.
     #[must_use]
     pub fn moment(&self, key: &K) -> Option<Time> {
         self.moments.get(key).copied()

@@ -1,4 +1,4 @@
-//! Who votes, and how that may change (Raft thesis §4).
+//! The voter configuration and its changes (Raft thesis §4).
 //!
 //! A change goes through a *joint* state in which the old voters and the new ones decide together:
 //! a majority of each is needed. So at no moment can two disjoint groups both decide, whatever the
@@ -19,21 +19,21 @@ pub const VOTERS_MAX: usize = 15;
 /// The voters in force: one set, or during a change two.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Voters {
-    /// Those who vote, during a change those who will.
+    /// The voters; during a change, the new voters.
     now: BTreeSet<NodeId>,
-    /// During a change: those who voted before. Otherwise empty.
+    /// During a change: the old voters. Otherwise empty.
     before: BTreeSet<NodeId>,
 }
 
 impl Voters {
-    /// One set.
+    /// A configuration with one set of voters.
     #[must_use]
     pub const fn of(now: BTreeSet<NodeId>) -> Voters {
         let before = BTreeSet::new();
         Voters { now, before }
     }
 
-    /// The change to other voters has begun.
+    /// The joint configuration that begins the change to `next`.
     #[must_use]
     pub fn changing_to(&self, next: BTreeSet<NodeId>) -> Voters {
         Voters {
@@ -42,7 +42,7 @@ impl Voters {
         }
     }
 
-    /// The change is over.
+    /// The configuration that ends the change: the new voters alone.
     #[must_use]
     pub fn settled(&self) -> Voters {
         Voters::of(self.now.clone())
@@ -54,13 +54,13 @@ impl Voters {
         !self.before.is_empty()
     }
 
-    /// Those who vote once no change is under way.
+    /// The voters; during a change, the new voters.
     #[must_use]
     pub const fn now(&self) -> &BTreeSet<NodeId> {
         &self.now
     }
 
-    /// During a change, those who voted before it.
+    /// The old voters during a change; otherwise empty.
     #[must_use]
     pub const fn before(&self) -> &BTreeSet<NodeId> {
         &self.before
@@ -72,7 +72,7 @@ impl Voters {
         self.now.contains(&node) || self.before.contains(&node)
     }
 
-    /// Everyone who votes, each once, in order.
+    /// The voters of both sets, each once, in order.
     pub fn iter(&self) -> impl Iterator<Item = NodeId> {
         self.now.union(&self.before).copied()
     }
@@ -82,20 +82,20 @@ impl Voters {
         self.iter().filter(move |voter| *voter != node)
     }
 
-    /// Whether this node alone decides.
+    /// Whether `node` is the only voter.
     #[must_use]
     pub fn is_only(&self, node: NodeId) -> bool {
         self.iter().eq([node])
     }
 
-    /// Counts a vote: both sides must be won.
+    /// Counts a vote. A joint configuration needs a majority of each set.
     #[must_use]
     pub fn tally(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> Verdict {
         self.reached(|voter| Verdict::of(answer(voter)))
     }
 
-    /// The highest value that a majority of each set has reached: of match indexes, the commit
-    /// index.
+    /// The highest value that a majority of each set has reached. For match indexes, this is the
+    /// commit index.
     #[must_use]
     pub fn reached<T: Ord + Copy + Default>(&self, mut value: impl FnMut(NodeId) -> T) -> T {
         let now = quorum::reached(&self.now, &mut value);
@@ -132,7 +132,7 @@ pub struct VoterChange {
 }
 
 impl VoterChange {
-    /// One more voter.
+    /// Adds one voter.
     #[must_use]
     pub fn add(node: NodeId) -> VoterChange {
         VoterChange {
@@ -141,7 +141,7 @@ impl VoterChange {
         }
     }
 
-    /// One voter less.
+    /// Removes one voter.
     #[must_use]
     pub fn remove(node: NodeId) -> VoterChange {
         VoterChange {
@@ -150,7 +150,7 @@ impl VoterChange {
         }
     }
 
-    /// One voter in another's place.
+    /// Replaces the voter `old` with `new`.
     #[must_use]
     pub fn replace(old: NodeId, new: NodeId) -> VoterChange {
         VoterChange {
@@ -162,7 +162,7 @@ impl VoterChange {
     /// The voters after the change.
     ///
     /// # Errors
-    /// [`ChangeRefused`], as far as the sets alone tell.
+    /// [`ChangeRefused`] if a change is under way, or the result is empty, too large or unchanged.
     pub fn apply(&self, voters: &Voters) -> Result<BTreeSet<NodeId>, ChangeRefused> {
         if voters.is_joint() {
             return Err(ChangeRefused::Pending);
@@ -191,32 +191,32 @@ pub enum ChangeRefused {
     /// An earlier change is under way.
     #[error("another change of the voters is under way")]
     Pending,
-    /// Leadership is being handed over.
+    /// A leadership transfer is under way.
     #[error("leadership is being handed over")]
     HandingOver,
     /// Nothing would change.
-    #[error("the voters are these already")]
+    #[error("the change would leave the voters as they are")]
     AlreadySo,
-    /// Nobody would vote.
+    /// No voter would be left.
     #[error("no voter would be left")]
     NobodyLeft,
     /// More than [`VOTERS_MAX`] would vote.
     #[error("more than {VOTERS_MAX} would vote")]
     TooMany,
-    /// The leader does not reach this node, which was to vote.
+    /// The leader cannot reach this new voter.
     #[error("the leader does not reach {0}; join it first")]
     Unreached(NodeId),
-    /// This node, which was to vote, does not hold the log yet.
+    /// This new voter has not caught up with the log yet.
     #[error("{0} does not hold the log yet; wait until it has caught up")]
     Behind(NodeId),
-    /// This node, which was to vote, is to leave the cluster.
-    #[error("{0} is to leave the cluster; let another node vote")]
+    /// This new voter is leaving the cluster.
+    #[error("{0} is leaving the cluster; let another node vote")]
     Leaving(NodeId),
     /// The leader does not reach a majority of the new voters, so nothing could be committed; the
     /// change can be forced.
     #[error(
-        "the leader does not reach a majority of those who would vote; start them, keep others, or \
-         force it"
+        "the leader does not reach a majority of the new voters; start them, choose other voters, \
+         or force the change"
     )]
     NoMajority,
 }
@@ -235,7 +235,7 @@ mod tests {
         (0..count).map(|_| NodeId(random.within(1..=6))).collect()
     }
 
-    /// The naive twin: tries every way the silent could answer.
+    /// The naive twin: tries all possible answers of the silent voters.
     fn naive_tally(voters: &Voters, answers: &[Option<bool>; 7]) -> Verdict {
         let silent: Vec<usize> = (1..7).filter(|at| answers[*at].is_none()).collect();
         let sides = [&voters.now, &voters.before];
@@ -275,8 +275,7 @@ mod tests {
             }
             let at = |node: NodeId| usize::try_from(node.0).unwrap();
             let verdict = voters.tally(|node| answers[at(node)]);
-            // What was won stays won, so the early word must be one of all ways to go on, and
-            // nobody who could still win may be called lost.
+            // An early `Won` or `Lost` must hold whatever the silent voters answer.
             let naive = naive_tally(&voters, &answers);
             match verdict {
                 Verdict::Pending => assert_ne!(naive, Verdict::Won, "{voters} {answers:?}"),

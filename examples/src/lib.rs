@@ -1,4 +1,4 @@
-//! What the programs of this package share.
+//! Code shared by the programs of this package.
 
 pub mod log;
 pub mod pki;

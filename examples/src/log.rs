@@ -1,7 +1,7 @@
 //! Prints the log of the library.
 //!
-//! A write to a pipe that nobody reads blocks, and the node would stand still with it. So a thread
-//! writes the lines. They wait in a queue, and are dropped when that is full.
+//! A write to a pipe that nobody reads blocks, and the node would stall with it. So a thread writes
+//! the lines. They wait in a queue, and are dropped when that is full.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{SyncSender, sync_channel};

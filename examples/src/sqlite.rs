@@ -27,7 +27,7 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{ErrorCode, Statement};
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 
-/// The table that knows how much of the log the database holds.
+/// The table that records how much of the log the database holds.
 const OWN_TABLE: &str = "quorate";
 
 /// A panic may have left the transaction incomplete, so all later calls panic, too.
@@ -52,7 +52,8 @@ impl Sqlite {
         let database = Connection::open(file)?;
         // Otherwise a statement can corrupt SQLite's own tables, which would halt every node.
         database.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, true)?;
-        // Not every commit waits for the disk: what a power failure takes away the log has.
+        // Not every commit waits for the disk: the log replays the commits that a power failure
+        // loses.
         database.execute_batch(
             "PRAGMA fullfsync = ON; PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
              CREATE TABLE IF NOT EXISTS quorate (applied INTEGER NOT NULL);
@@ -78,7 +79,7 @@ impl Sqlite {
         rows
     }
 
-    /// Where a snapshot lies while it is written or read. What a crash has left there goes, since
+    /// The path of a snapshot while it is written or read. Files left by a crash are removed, since
     /// SQLite would replay an old journal over the new file.
     fn free_file(&self, name: &str) -> io::Result<PathBuf> {
         for suffix in ["", "-journal", "-wal", "-shm"] {
@@ -110,7 +111,7 @@ impl Sqlite {
     }
 }
 
-/// The database as of one commit. It is copied when it is first read: commands go on meanwhile.
+/// The database as of one commit. It is copied when it is first read: commands continue meanwhile.
 struct Snapshot {
     /// Sees nothing that is committed later.
     view: Option<Connection>,
@@ -159,7 +160,7 @@ fn is_of_this_node(table: &str) -> bool {
     table == OWN_TABLE || table == "dbstat" || table.starts_with("pragma_")
 }
 
-/// Whether a change gives the same on every node, and leaves the log's own table alone.
+/// Whether a change has the same result on every node, and leaves the log's own table alone.
 #[expect(clippy::wildcard_enum_match_arm, reason = "there are forty")]
 fn is_the_same_everywhere(action: AuthAction<'_>) -> bool {
     let is_equal = match action {
@@ -229,7 +230,7 @@ fn select(database: &mut Connection, sql: &str) -> rusqlite::Result<Vec<String>>
     statement.query_map([], row)?.collect()
 }
 
-/// Begins the transaction that SQLite has undone anew, with the statements that it had.
+/// Restarts the transaction that SQLite has rolled back, and repeats its statements.
 fn redo(database: &mut Connection, uncommitted: &[String]) {
     let _or_halts_later = database.execute_batch("BEGIN");
     for earlier in uncommitted {
@@ -241,9 +242,9 @@ fn redo(database: &mut Connection, uncommitted: &[String]) {
     }
 }
 
-/// Does what a user wants, and returns how many rows it has changed.
+/// Executes a user's statement, and returns how many rows it has changed.
 fn execute(database: &mut Connection, sql: &str) -> rusqlite::Result<u64> {
-    // `changes` would tell of an earlier statement after one that changes no rows.
+    // `changes` would report an earlier statement after one that changes no rows.
     let before = database.total_changes();
     let done = prepare(database, sql, is_the_same_everywhere).and_then(|mut statement| {
         if statement.column_count() > 0 {
@@ -257,7 +258,7 @@ fn execute(database: &mut Connection, sql: &str) -> rusqlite::Result<u64> {
         .err()
         .and_then(rusqlite::Error::sqlite_error_code)
     {
-        // Other nodes have done it. The state halts here, and a restart goes on from the last
+        // Other nodes have applied it. The state halts here, and a restart continues from the last
         // commit.
         assert!(!is_local(code), "the database fails here: {code:?}");
     }
@@ -328,7 +329,8 @@ impl StateOnDisk for Sqlite {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // What is committed stands there, until SQLite has moved it, durably, into the database.
+        // Committed data is in the WAL file until SQLite has checkpointed it durably into the
+        // database.
         let mut journal = self.file.clone().into_os_string();
         journal.push("-wal");
         File::options().append(true).open(journal)?.sync_all()
@@ -354,7 +356,7 @@ impl StateOnDisk for Sqlite {
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
         let file = self.free_file("snapshot")?;
         let restored = self.restore_from(&file, snapshot);
-        // Also if it has failed, perhaps because the disk is full.
+        // Remove the file even after a failure, perhaps because the disk is full.
         self.free_file("snapshot")?;
         restored
     }
@@ -379,7 +381,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(sql) = lines.next_line().await? {
-        // `read` instead would see what other nodes have just acknowledged, for a round trip.
+        // `read` would also see writes that other nodes have just acknowledged, at the cost of a
+        // round trip.
         match database.read_local(|it| it.query(&sql))? {
             Ok(rows) => rows.iter().for_each(|row| println!("{row}")),
             Err(rusqlite::Error::InvalidQuery) => match database.apply(sql).await? {

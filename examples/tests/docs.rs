@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 mod fragments;
 
 #[test]
-fn readme_shows_the_program_of_the_first_evening() {
+fn readme_contains_the_node_example() {
     let readme = include_str!("../../README.md");
     let program = format!("```rust,no_run\n{}```\n", include_str!("../src/node.rs"));
     assert!(
@@ -60,7 +60,7 @@ fn tokens(code: &str) -> String {
         .collect()
 }
 
-/// Whether `block` stands in `code`. A `…` in it stands for any code.
+/// Whether `block` occurs in `code`. A `…` in it stands for any code.
 fn contains(code: &str, block: &str) -> bool {
     let after = |rest: &'_ str, piece: &str| rest.find(piece).map(|at| at + piece.len());
     let mut pieces = block.split('…');

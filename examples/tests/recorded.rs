@@ -11,7 +11,7 @@ use quorate_sim::record::{Record, What};
 use quorate_sim::recording_import;
 use quorate_sim::why::{Evidence, Fact, why};
 
-/// Who first led after a moment.
+/// The first leader after the given time.
 fn leader_after(record: &Record, at_ns: u64) -> NodeId {
     let leads = |notice: &Notice| {
         let Notice::Raft(notice) = notice else {
@@ -53,7 +53,7 @@ fn recording_of_a_killed_leader_is_replayed_and_explained() {
         String::from_utf8_lossy(&demo.stderr)
     );
 
-    // Reading them is living every step of them again and comparing it with what was recorded.
+    // Loading the recordings replays every step and compares it with the recorded one.
     let paths = [recordings];
     let recording_import = recording_import::read(&paths).expect("every step agrees");
     assert_eq!(

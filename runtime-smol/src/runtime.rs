@@ -38,7 +38,7 @@ impl Runtime for SmolRuntime {
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Async<TcpStream>> {
         let stream = Async::<TcpStream>::connect(address).await?;
-        // The link gathers small frames itself; Nagle's algorithm would only add a delay.
+        // The link batches small frames itself; Nagle's algorithm would only add a delay.
         stream.get_ref().set_nodelay(true)?;
         Ok(stream)
     }
@@ -124,11 +124,11 @@ impl Runtime for SmolRuntime {
 #[derive(Debug)]
 pub struct SmolReader {
     socket: Arc<Async<TcpStream>>,
-    /// The reads since this task last let others run.
+    /// The number of reads since this task last yielded.
     reads: u8,
 }
 
-/// A peer that keeps its socket full must not keep the node's other tasks from their thread.
+/// A peer that keeps its socket full must not starve the node's other tasks.
 const READS_BEFORE_YIELD: u8 = 32;
 
 impl Reader for SmolReader {

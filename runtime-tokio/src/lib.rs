@@ -1,6 +1,6 @@
-//! Quorate turns the processes of a database into one highly available cluster: it knows who is
-//! alive, elects one node for each role, replicates state and carries messages over mutual TLS.
-//! This crate runs it on tokio.
+//! Quorate turns the processes of a database into one highly available cluster: it tracks which
+//! nodes are alive, elects one node for each role, replicates state and carries messages over
+//! mutual TLS. This crate runs it on tokio.
 //!
 //! ```no_run
 //! # use quorate_tokio::{ClusterNetworkManager, MessagePriority};
@@ -11,7 +11,7 @@
 //! let target = manager.route_query("SELECT * FROM orders", MessagePriority::Normal).await?;
 //! manager.send(target, "hello").await?;
 //! # let (addr, message) = ("10.0.0.2:7000".parse()?, "hello");
-//! manager.send_message(target, addr, message).await?; // also reaches a node that is no member
+//! manager.send_message(target, addr, message).await?; // also reaches a non-member
 //! let health = manager.health_check().await;
 //! let metrics = manager.get_all_metrics();
 //! # println!("{health}\n{metrics:?}");
@@ -34,7 +34,7 @@
 //!   [`HealthCheckResult`], [`subscribe_to_events`](ClusterNetworkManager::subscribe_to_events)
 //!   every [`ClusterEvent`].
 //! * **Let one node act, and another one when it dies:** [`role`](ClusterNetworkManager::role)
-//!   gives a [`RoleHandle`], which waits for the [`HeldRole`]. [`Placement`] says where it lives.
+//!   gives a [`RoleHandle`], which waits for the [`HeldRole`]. [`Placement`] chooses the holder.
 //! * **Have the same data on all nodes:** [`replicated`](ClusterNetworkManager::replicated) gives a
 //!   [`Replicated`] value of your [`StateMachine`].
 //! * **Talk to your program on other nodes:** [`send`](ClusterNetworkManager::send), or,
@@ -110,7 +110,7 @@ pub type Session = quorate_runtime::Session<TokioRuntime>;
 /// Configures a node before it starts, on tokio.
 pub type Builder = quorate_runtime::Builder<TokioRuntime>;
 
-/// The program of the front page must compile too.
+/// Compiles the README's program as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct Readme;

@@ -55,7 +55,7 @@ impl Runtime for TokioRuntime {
 
     async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let stream = TcpStream::connect(address).await?;
-        // The link gathers small frames itself; Nagle's algorithm would only add a delay.
+        // The link batches small frames itself; Nagle's algorithm would only add a delay.
         stream.set_nodelay(true)?;
         Ok(stream)
     }

@@ -383,7 +383,7 @@ async fn drain_that_loses_its_connection_says_that_the_node_still_drains() {
     };
     let (drained, ()) = tokio::join!(quorate(cluster.directory.path(), &line), stop);
     let text = drained.expect_err("the holder has stopped");
-    assert!(text.contains("goes on draining until it"), "{text}");
+    assert!(text.contains("keeps draining until it"), "{text}");
 }
 
 #[tokio::test]

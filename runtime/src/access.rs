@@ -39,7 +39,7 @@ impl Access {
     }
 
     /// Whether an operator or a client may do something: the table of rights must allow it, and
-    /// neither the configuration nor the host forbid it.
+    /// neither the configuration nor the host may forbid it.
     pub(crate) fn authorize(
         &self,
         holder: &Holder,

@@ -1,4 +1,4 @@
-//! How a node is put together before it starts.
+//! [`Builder`], which configures a node before it starts.
 
 use std::fmt;
 use std::io;
@@ -108,8 +108,8 @@ impl<S: Runtime> Builder<S> {
     }
 
     /// Sets the address at which other nodes reach this one. Default: `address` in `quorate.toml`,
-    /// or else the listening address. For a wildcard address, the node uses that of the machine's
-    /// outbound interface.
+    /// or else the listening address. For a wildcard address, the node uses the address of the
+    /// machine's outbound interface.
     #[must_use]
     pub fn advertise(mut self, address: SocketAddr) -> Self {
         self.advertise = Some(address);
@@ -548,7 +548,7 @@ fn read_files(
     let preset = Config::lan(name.cluster.clone(), name.node, listen);
     let from_file = config::load(&home.join(CONFIG_FILE), preset, &name)?;
     if is_given {
-        // The host reloads it by itself.
+        // The host passed the identity in, so the host also reloads it.
         identity.source = None;
     }
     Ok((identity, from_file))

@@ -20,7 +20,7 @@ use crate::yielding::yield_now;
 
 /// How often certificates are checked again.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// How often the files of the identity are looked at.
+/// How often the identity files are checked for changes.
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Checks all certificates periodically until the node stops.
@@ -51,14 +51,14 @@ pub(crate) fn disconnect_if_untrusted<S: Runtime>(
 ) {
     let checked = settings.recheck(connection.certificates());
     let mut refused = checked.err().map(|error| PeerRefusal::of_tls(&error));
-    // Its right to send to the host was checked only when it connected.
+    // The peer's right to send to the host was checked only when it connected.
     if let Some(external) = connection.peer().external()
         && refused.is_none()
     {
         let right = context.access.authorize(&external.holder, Operation::Send);
         match (right, &external.forbidden) {
             (Err(reason), None) => refused = Some(reason),
-            // Its next connection has the right.
+            // The peer has gained the right, which takes effect when it reconnects.
             (Ok(()), Some(_)) => connection.cut(),
             (Ok(()), None) | (Err(_), Some(_)) => {}
         }
@@ -155,7 +155,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
             Ok(true) => {
                 disconnect_untrusted(&context).await;
                 tracing::info!(%node, "the files of the identity have changed: reloaded");
-                // It may be a misspelt restriction, or a key of the next version.
+                // The error may be a misspelt restriction, or a key of the next version.
                 if let Err(error) = checked {
                     tracing::warn!(
                         %node,
@@ -164,7 +164,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
                     );
                 }
             }
-            // The host has reloaded it meanwhile.
+            // The host has reloaded the identity meanwhile.
             Ok(false) => {}
             // The same contents may be accepted later, for example once the key's mode is fixed.
             Err(error) if context.identity_error().as_ref() != Some(&error) => {

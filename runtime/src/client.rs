@@ -46,7 +46,7 @@ use crate::yielding::yield_on_error;
 const BACKUP_ATTEMPTS: usize = 5;
 /// How long a node may take to answer a command. Nodes give up two seconds later (`ANSWER_MAX`).
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// An address gets `idle_timeout` divided by this, before the next one is dialled beside it.
+/// The next address is dialled in parallel after `idle_timeout` divided by this.
 const HEAD_START_DIVISOR: u32 = 10;
 
 /// A connection to a cluster for an operator or a client program. It is not a member: it does not
@@ -73,14 +73,14 @@ struct Inner<S: Runtime> {
     context: Arc<NodeContext<S>>,
     /// The addresses that the host has named.
     configured: Arc<[SocketAddr]>,
-    /// Those and the addresses of leaders, in the order in which to try them.
+    /// The configured addresses and those of leaders, in the order in which to try them.
     addresses: Vec<SocketAddr>,
-    /// The place in `addresses` of the connection or the last dial, counted from 1; 0 at first.
+    /// The position in `addresses` of the connection or the last dial, counted from 1; 0 at first.
     last: Arc<AtomicUsize>,
     /// The connection attempt that all calls share. A node starts a new session for each
     /// connection, so a client must not open two.
     connecting: SingleFlight<(), Result<Arc<Peer>, Error>>,
-    /// When the first command that needs a quorum began since the last success or check.
+    /// The start time of the first command that needs a quorum since the last success or check.
     waiting_since: Mutex<Option<Time>>,
 }
 
@@ -201,7 +201,7 @@ impl<S: Runtime> Client<S> {
     }
 
     /// Sends a request to the host of the connected node and waits for the reply. If the future is
-    /// dropped, the request may still be done.
+    /// dropped, the request may still be executed.
     ///
     /// # Errors
     /// [`Error`]: not connected, forbidden, busy, unanswered, or no reply within `timeout`.
@@ -305,7 +305,7 @@ impl<S: Runtime> Client<S> {
         for _ in 0..BACKUP_ATTEMPTS {
             let mut part = self.backup_part(0).await?;
             let mut assembly = Assembly::of(&part.of).ok_or(Error::WrongAnswer)?;
-            // Otherwise a later snapshot has taken its place.
+            // `add` fails if the node has replaced the snapshot with a later one.
             while assembly.add(&part) {
                 if assembly.is_whole() {
                     let cluster = self.inner.context.name.cluster.clone();
@@ -332,8 +332,8 @@ impl<S: Runtime> Client<S> {
     /// # Errors
     /// [`Error::Forbidden`] names the rule that forbids the command; [`Error::Refused`] when the
     /// node cannot execute it. [`Error::Timeout`] after 30 s. A `Command::Leave` can take longer
-    /// than that and goes on: ask again to wait for it. [`Error::PeerBusy`] while 64 other commands
-    /// of this client and its clones are under way.
+    /// than that and continues: ask again to wait for it. [`Error::PeerBusy`] while 64 other
+    /// commands of this client and its clones are under way.
     pub async fn ask(&self, command: Command) -> Result<Answer, Error> {
         let needs_quorum = matches!(
             command,
@@ -363,7 +363,7 @@ impl<S: Runtime> Client<S> {
         since.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Breaks the connection if the node has no quorum. One that is only overloaded keeps it.
+    /// Breaks the connection if the node has no quorum. Overload alone does not break it.
     async fn disconnect_without_quorum(&self) {
         if let Ok(Answer::Status(status)) = self.ask_node(Command::Status).await
             && !status.has_quorum
@@ -410,7 +410,7 @@ impl<S: Runtime> Client<S> {
     }
 
     /// Returns a client that tries the leader first, if one is known, and then this client's
-    /// addresses. With it comes that leader's term.
+    /// addresses. Also returns that leader's term.
     pub(crate) async fn near_leader(&self) -> Result<(Self, Option<Term>), Error> {
         let (status, members) = (self.status().await?, self.members().await?);
         let term = status.leader.map(|_| status.term);
@@ -520,7 +520,7 @@ impl<S: Runtime> Client<S> {
         let attempt = self.inner.connecting.join((), |completer| {
             let (shared, addresses) = (context.clone(), self.inner.addresses.clone());
             let last = self.inner.last.clone();
-            // A task of its own: a caller that gives up leaves no half-made connection to the next.
+            // In its own task, so a cancelled call leaves no half-open connection to the next call.
             context.tasks.spawn(async move {
                 completer.complete(connect(&shared, &addresses, &last).await);
             });
@@ -530,7 +530,7 @@ impl<S: Runtime> Client<S> {
 }
 
 /// Races the TLS handshakes with the addresses, each with a head start over the next. Only one
-/// connection at a time goes on to its hello, which begins a session.
+/// connection at a time proceeds to its hello, which begins a session.
 async fn connect<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     addresses: &[SocketAddr],
@@ -585,7 +585,7 @@ async fn connect<S: Runtime>(
     Err(Error::NotConnected { tried })
 }
 
-/// Serves a connection in the background, and returns its node unless that rejects the client.
+/// Serves a connection in the background, and returns its node unless the client is rejected.
 async fn exchange_hellos<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     authenticated: Box<Authenticated<S>>,
@@ -667,7 +667,7 @@ impl<S: Runtime> Drop for StopOnDrop<'_, S> {
 
 /// Fails unless the snapshot holds every replicated state.
 fn check_complete(snapshot: &Snapshot) -> Result<(), Error> {
-    // One that this version cannot read may lack a large state, too.
+    // A snapshot that this version cannot read may also lack a large state.
     let read = durable::read(snapshot).map_err(|_| Error::WrongAnswer)?;
     for (name, state) in read.machines {
         if let Some(KeptApart { len: bytes, .. }) = kept_apart(&state) {

@@ -1,10 +1,10 @@
 //! `quorate.toml`: the keys of the core's [`Config`], laid over a preset, which `preset` names.
 //!
 //! A file states only what differs. Times are texts with a unit (`"500ms"`, `"2s"`), or the table
-//! `{ secs, nanos }`. `cluster` and `node` come from the certificate; a file that says otherwise is
-//! refused, not obeyed. Four tables belong to the runtime, not the core: `[recorder]` enables the
-//! flight recorder, `[discovery]` says where to find other members, `[identity]` says who is
-//! admitted and what they may do, and `[http]` gives the health endpoints an address.
+//! `{ secs, nanos }`. `cluster` and `node` come from the certificate; a file that contradicts it is
+//! rejected. Four tables belong to the runtime, not the core: `[recorder]` enables the flight
+//! recorder, `[discovery]` says where to find other members, `[identity]` says who is admitted and
+//! what they may do, and `[http]` gives the health endpoints an address.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,7 +22,7 @@ use crate::duration::{duration_text, parse_duration};
 use crate::holder::{Holder, Name};
 use crate::recorder::{RECORDINGS_DIRECTORY, Recording};
 
-/// The keys that the core knows nothing of.
+/// The top-level keys that belong to the runtime, not to the core.
 const RUNTIME_KEYS: [&str; 5] = ["recorder", "discovery", "identity", "http", "preset"];
 
 /// The keys of [`IdentityTable`] that restrict peers.
@@ -121,7 +121,7 @@ struct RecorderTable {
 }
 
 impl RecorderTable {
-    /// Its paths are relative to the directory of the file.
+    /// Resolves `directory` relative to `home`, the directory of the configuration file.
     fn recording(self, home: &Path) -> Recording {
         let directory = self.directory.unwrap_or(RECORDINGS_DIRECTORY.into());
         let default = Recording::new(home.join(directory));
@@ -139,16 +139,16 @@ impl RecorderTable {
 pub(crate) struct IdentityTable {
     /// A private key that others can read is still used, with a warning.
     pub(crate) allow_exposed_key: bool,
-    /// The accepted holders; all of the cluster if it is absent.
+    /// The accepted holders. If absent, every holder in the cluster is accepted.
     #[serde(deserialize_with = "holders")]
     pub(crate) allow_only: Option<Vec<Holder>>,
     /// Serial numbers of certificates that are refused.
     #[serde(deserialize_with = "serials")]
     pub(crate) revoke: Vec<String>,
-    /// Rights that operators keep; all that they have if it is absent.
+    /// The rights that operators keep. If absent, they keep all their rights.
     #[serde(deserialize_with = "rights")]
     pub(crate) operators_may: Option<BTreeSet<Right>>,
-    /// Rights that clients keep; all that they have if it is absent.
+    /// The rights that clients keep. If absent, they keep all their rights.
     #[serde(deserialize_with = "rights")]
     pub(crate) clients_may: Option<BTreeSet<Right>>,
     /// The file exists and has this table, perhaps without keys.
@@ -156,7 +156,7 @@ pub(crate) struct IdentityTable {
     pub(crate) is_stated: bool,
 }
 
-/// What a configuration file says about peers.
+/// Whether a configuration file restricts peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum FileRules {
     /// The file is missing, or has no `[identity]`.
@@ -211,7 +211,7 @@ fn rights<'de, D: Deserializer<'de>>(from: D) -> Result<Option<BTreeSet<Right>>,
     let right = |name: &String| {
         let rule = RULES.iter().find(|rule| rule.name == name);
         let known = RULES.map(|rule| rule.name).join(", ");
-        let unknown = || format!("\"{name}\" is no right; there are {known}");
+        let unknown = || format!("\"{name}\" is not a right; there are {known}");
         rule.map(|rule| rule.right)
             .ok_or_else(|| serde::de::Error::custom(unknown()))
     };
@@ -221,7 +221,7 @@ fn rights<'de, D: Deserializer<'de>>(from: D) -> Result<Option<BTreeSet<Right>>,
 /// The table `[identity]` of the file in a home directory. Blocks.
 ///
 /// A restriction outside the table is an error: ignoring it would admit the peers that it bans.
-/// Other keys are not checked, so one that is meant for the next version blocks no revocation.
+/// Other keys are not checked, so a key for the next version cannot block a revocation.
 pub(crate) fn identity_table(home: &Path) -> Result<IdentityTable, ConfigFileError> {
     let file = home.join(CONFIG_FILE);
     let text = match std::fs::read_to_string(&file) {
@@ -241,7 +241,7 @@ pub(crate) fn identity_table(home: &Path) -> Result<IdentityTable, ConfigFileErr
     table.map_err(|what| ConfigFileError::Malformed { file, what })
 }
 
-/// Whether there is no such file. A link without its target is an error: it may hide restrictions.
+/// Whether there is no such file. A dangling symlink is an error: it may hide restrictions.
 fn is_absent(file: &Path, error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound && !file.is_symlink()
 }
@@ -306,7 +306,7 @@ fn overlay(
     let recording = recorder.map(|it| it.recording(file.parent().unwrap_or(Path::new(""))));
     let discovery = section::<Discovery>(&mut stated, "discovery").map_err(malformed)?;
     let discovery = discovery.unwrap_or_default();
-    // It is read with the identity.
+    // Only validated here: `Identity::load` reads this table.
     section::<IdentityTable>(&mut stated, "identity").map_err(malformed)?;
     let http = section(&mut stated, "http").map_err(malformed)?;
     if i64::try_from(name.node.0).is_err() {
@@ -370,7 +370,7 @@ fn preset_named(named: &Value, lan: Config) -> Result<Config, String> {
     }
 }
 
-/// Takes a table of its own out of a file, if it is there.
+/// Removes the table `name` from `stated` and parses it, if it exists.
 fn section<T: DeserializeOwned>(stated: &mut Table, name: &str) -> Result<Option<T>, String> {
     let table = stated.remove(name).map(Value::try_into::<T>).transpose();
     table.map_err(|error| format!("{name}: {}", explain(&error, &Table::new())))
@@ -389,7 +389,7 @@ fn explain(error: &toml::de::Error, preset: &Table) -> String {
         return whole;
     };
     let mut known: Vec<&str> = quoted.collect();
-    // Where it is, if not at the top: " in `raft`".
+    // The key's section, unless it is at the top level: " in `raft`".
     let place = whole.lines().nth(1).map(|place| format!(" {place}"));
     let place = place.unwrap_or_default();
     let holds = |section: &Value| section.as_table().is_some_and(|it| it.contains_key(wrong));
@@ -425,7 +425,7 @@ fn distance(typed: &str, key: &str) -> usize {
     row.into_iter().min().unwrap_or_default()
 }
 
-/// Replaces in `base` what `stated` says, table by table; `path` leads to them, for messages.
+/// Merges `stated` into `base` recursively. `path` is their key path, for error messages.
 fn merge(base: &mut Table, stated: Table, path: &str) -> Result<(), String> {
     for (key, value) in stated {
         let full = if path.is_empty() {
@@ -461,12 +461,12 @@ fn is_duration(table: &Table) -> bool {
 
 fn duration_table(key: &str, text: &str) -> Result<Table, String> {
     let duration = parse_duration(text).ok_or_else(|| {
-        format!("{key}: \"{text}\" is no time; write it like \"500ms\" or \"2s\"")
+        format!("{key}: \"{text}\" is not a duration; write it like \"500ms\" or \"2s\"")
     })?;
     Table::try_from(duration).map_err(|error| format!("{key}: {error}"))
 }
 
-/// Every setting, as a file would state it; the address only if one did.
+/// Formats every setting as TOML. Includes `address` only if `sets_address` is true.
 pub(crate) fn describe(config: &Config, sets_address: bool) -> String {
     fn with_texts(table: Table) -> Table {
         let text = |value| match value {
@@ -583,7 +583,7 @@ mod tests {
             );
         }
         let table = read("of_a_newer_version = 1\n[identity]\nrevoke = ['0a']");
-        assert_eq!(table.expect("it is taken").revoke, ["0a"]);
+        assert_eq!(table.expect("it is accepted").revoke, ["0a"]);
     }
 
     #[cfg(unix)]

@@ -1,15 +1,14 @@
 //! Finds a cluster without a fixed address: through names that are resolved periodically, the
 //! members remembered from the last run, and announcements on a LAN.
 //!
-//! Each name is a source of addresses under a number of its own. What it resolves to now replaces
-//! what it resolved to before, and the core dials that as it dials any seed: for ever and with
-//! backoff. An announcement is dialled once. Both use mutual TLS, so a wrong or forged address
-//! costs a refused dial.
+//! Each name is a numbered source of addresses. The result of a lookup replaces the previous one,
+//! and the core dials these addresses like any seed: indefinitely and with backoff. An announcement
+//! is dialled once. Both use mutual TLS, so a wrong or forged address costs a refused dial.
 //!
-//! * I1: a name that does not resolve, or an interface that is not there, stops nothing: it is
-//!   tried again for ever.
-//! * I2: pauses are drawn from the node's seed, so that nodes that start together do not ask
-//!   together.
+//! * I1: a name that does not resolve, or a missing interface, is not fatal: the node retries it
+//!   indefinitely.
+//! * I2: pauses are drawn from the node's seed, so that nodes that start together do not send their
+//!   lookups and announcements together.
 
 mod announcement;
 pub(crate) mod known_members;
@@ -30,8 +29,9 @@ use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 
 impl Discovery {
-    /// Others dial the source of an announcement, so multicast uses the interface that this node
-    /// listens on, unless one is set. A node that advertises another address is behind a proxy.
+    /// Receivers dial the source address of an announcement, so multicast uses the interface that
+    /// this node listens on, unless one is set. A node that advertises another address is behind a
+    /// proxy.
     pub(crate) fn on_interface_of(
         mut self,
         listens_on: SocketAddr,
@@ -46,8 +46,8 @@ impl Discovery {
     }
 }
 
-/// Starts the discovery tasks. `port` is the one that this node advertises, `known_members` the
-/// file in which it keeps the addresses of the others.
+/// Starts the discovery tasks. `port` is the port that this node advertises. `known_members` is the
+/// file in which it keeps the addresses of the other members.
 pub(crate) fn launch<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     discovery: Discovery,
@@ -75,7 +75,7 @@ pub(crate) fn launch<S: Runtime>(
             .spawn(known_members::run(context.clone(), file));
     }
     if let Some(settings) = discovery.multicast {
-        // Names have the parts from 1 on.
+        // The names use the parts of the seed from 1 on.
         let random = seed.part(0).stream(Stream::Discovery);
         context
             .tasks

@@ -3,13 +3,13 @@
 //! The core validates and replays the log; a [`Disk`] just keeps bytes, so a simulator can replace
 //! it by one that forgets, tears and stalls.
 //!
-//! * I1: `write` completes only when what it did survives a crash.
-//! * I2: after a failure of `write` the disk is not used again: what a failed sync left behind is
-//!   unknowable (fsyncgate), so there is no retry.
-//! * I3: a file that cannot be opened is no failure of `write`, since nothing was written: it is
-//!   opened again until that succeeds.
+//! * I1: `write` completes only when its effect is durable.
+//! * I2: after a failure of `write` the disk is not used again: the file's state after a failed
+//!   sync is unknown (fsyncgate), so there is no retry.
+//! * I3: `write` does not fail when it cannot open a file, since nothing was written: it retries
+//!   until the file opens.
 //! * I4: a log is used only by the node that began it. Its records name neither the node nor the
-//!   cluster, and Raft takes entries with equal index and term for equal. So another cluster's log
+//!   cluster, and Raft treats entries with equal index and term as equal. So another cluster's log
 //!   would pass for ours, and with another node's log this node could vote twice in a term.
 
 use std::collections::BTreeSet;
@@ -40,18 +40,18 @@ pub const QUARANTINE_PREFIX: &str = "quarantine-";
 
 /// The file that names the owner of the log, in the data directory.
 const OWNER_FILE: &str = "quorate.owner";
-/// The same file until it is durable.
+/// The temporary name of the owner file until it is durable.
 const NEXT_OWNER_FILE: &str = "quorate.owner-next";
 /// The file of the next segment, in the data directory, until it gets the segment's name.
 const NEXT_FILE: &str = "quorate-next";
 /// Pause before a file that could not be opened is tried again.
 const REOPEN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A segment is allocated ahead in steps of this many bytes, so that a sync seldom has to make the
-/// growth of a file durable beside its bytes.
+/// A segment is allocated ahead in steps of this many bytes, so that a sync seldom has to persist a
+/// new file size in addition to the data.
 const AHEAD_BYTES: u64 = 1 << 20;
-/// Allocating writes each byte twice. From this average length of a batch on, that costs more than
-/// it saves.
+/// Allocating writes each byte twice. That costs more than it saves once the average batch has this
+/// length.
 const LONG_BATCH_BYTES: usize = 128 << 10;
 /// Linux caches a long write in large folios, and then charges a whole folio for each short record.
 /// So a segment is allocated in writes of this length.
@@ -71,7 +71,7 @@ pub trait Disk: Send + 'static {
     /// Reads all segments, in the order of their first records.
     fn load(&mut self) -> Pending<'_, Vec<Segment>>;
 
-    /// Returns what [`set_owner`](Self::set_owner) has stored. It is called after `load`. The
+    /// Returns the name stored by [`set_owner`](Self::set_owner). It is called after `load`. The
     /// default implementation returns `None`, so nothing keeps a node from using another one's log.
     fn owner(&mut self) -> Pending<'_, Option<String>> {
         Box::pin(async { Ok(None) })
@@ -127,7 +127,7 @@ pub enum DiskError {
         error: SnapshotError,
     },
     /// The log is intact, so the node need not be rebuilt.
-    #[error("{} holds a whole log: there is nothing to rebuild, start the node", file.display())]
+    #[error("{} holds an intact log: nothing to rebuild, start the node", file.display())]
     Whole {
         /// The location of the log.
         file: PathBuf,
@@ -197,7 +197,7 @@ pub(crate) fn boot_by_clock() -> u64 {
 /// Loads, validates and replays the log of the node `ours` without changing it.
 pub(crate) async fn read(disk: &mut dyn Disk, ours: &Name) -> Result<Loaded, DiskError> {
     let all = load(disk).await?;
-    // Without segments there is no log that could belong to anybody.
+    // Without segments there is no log, so the owner does not matter.
     if !all.is_empty()
         && let Some(owner) = owner(disk).await?
         && owner != ours.to_string()
@@ -350,8 +350,9 @@ impl<S: Runtime> FileDisk<S> {
         })
     }
 
-    /// Waits until there is a file for the next segment. The usual reason why there is none is that
-    /// the process has no file descriptor left. A log that is being created waits only for that.
+    /// Retries until the file for the next segment is open. The usual cause of a failure is that
+    /// the process has no file descriptor left. While a log is being created, any other error is
+    /// final.
     async fn open_next(&self) -> io::Result<()> {
         let mut is_reported = false;
         let open = |files: &mut Files| match files.open_next() {
@@ -378,7 +379,7 @@ impl<S: Runtime> Disk for FileDisk<S> {
     fn load(&mut self) -> Pending<'_, Vec<Segment>> {
         let directory = self.directory.clone();
         self.with_slot(move |slot| {
-            // An earlier attempt of ours must not lock this one out.
+            // Release the lock of an earlier `load`, which would block this one.
             drop(slot.take());
             slot.insert(Files::open(directory)?).read()
         })
@@ -439,7 +440,7 @@ impl<S: Runtime> Disk for FileDisk<S> {
 #[derive(Debug)]
 struct Files {
     directory: PathBuf,
-    /// The directory itself, to make names durable; none where the system does that.
+    /// The directory itself, to make file names durable; `None` where the system does that.
     entries: Option<File>,
     /// Held as long as the log is used.
     lock: File,
@@ -449,7 +450,7 @@ struct Files {
     last: Option<(File, u64, u64)>,
     /// A moving average of the lengths of batches.
     batch_bytes: usize,
-    /// For the next segment.
+    /// The file that is opened in advance for the next segment.
     next: Option<File>,
 }
 
@@ -527,7 +528,7 @@ impl Files {
 
     fn resume(&mut self, len: u64) -> io::Result<()> {
         let Some(name) = self.names.last() else {
-            return Err(io::Error::other("there is no segment to go on with"));
+            return Err(io::Error::other("there is no segment to resume"));
         };
         let mut file = options().open(self.directory.join(name))?;
         // After a failed sync the system counts its cached pages as written, though the disk lacks
@@ -580,7 +581,7 @@ impl Files {
         *written += bytes.len() as u64;
         self.batch_bytes = self.batch_bytes - self.batch_bytes / 8 + bytes.len() / 8;
         if *written > *allocated && self.batch_bytes < LONG_BATCH_BYTES {
-            // Zeros behind the records are no damage; see `docs/wal.md`.
+            // Zeros after the records do not count as corruption; see `docs/wal.md`.
             *allocated = written.next_multiple_of(AHEAD_BYTES);
             let ahead = usize::try_from(*allocated - *written).map_err(io::Error::other)?;
             file.write_all(&ZEROS[..ahead % ZEROS.len()])?;
@@ -591,7 +592,7 @@ impl Files {
     }
 
     /// Fails if the paths no longer lead to the open directory and to the open segment, `name`. The
-    /// next start would not find what is written here, and a new segment would damage its log.
+    /// next start would not find the data written here, and a new segment would damage its log.
     fn check_paths(&self, name: &str) -> io::Result<()> {
         if let (Some(entries), Some((segment, ..))) = (&self.entries, &self.last) {
             check_path(entries, &self.directory)?;

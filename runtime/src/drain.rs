@@ -15,13 +15,14 @@ use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
 use crate::services::ServiceEvent;
 
-/// How often sessions that are left are handed over again.
+/// How often the handover of the remaining sessions is retried.
 pub(crate) const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 
-/// Hands over the sessions and leaves, for the host or an operator; `None` when the node is over.
+/// Hands over the sessions and leaves, for the host or an operator; `None` if the node has stopped.
 ///
 /// A task does the work, so that a refused leave ends its drain even if the caller has given up.
-/// Callers share that task: a second one would take the drain of the first for the host's own.
+/// Callers share that task: a second task would mistake the first one's drain for a drain that the
+/// host began.
 pub(crate) async fn leave<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Option<Result<Answer, Refusal>> {
@@ -70,10 +71,10 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
 }
 
 /// Waits until the host has finished the transactions that it has received so far. A node that has
-/// left would not learn how they end, and one that stops fails those that lack its vote.
+/// left would not learn their outcomes, and a node that stops fails those that still lack its vote.
 ///
-/// A transaction can stay in doubt for good, so this gives up after `membership.leave_timeout`, or
-/// after `limit` if that is shorter.
+/// A transaction can stay in doubt indefinitely, so this gives up after `membership.leave_timeout`,
+/// or after `limit` if that is shorter.
 pub(crate) async fn finish_prepared<S: Runtime>(context: &NodeContext<S>, limit: Duration) {
     let began = context.runtime.now();
     let oldest = || context.services.transactions().unfinished_since;
@@ -157,11 +158,11 @@ pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
     }
 }
 
-/// Ends a drain that no restart follows: hands the sessions over and waits for the pending
-/// requests and transactions. An operator's command then sees that the node is drained.
+/// Completes a drain that is not part of a restart: hands the sessions over and waits for the
+/// pending requests and transactions. An operator's command then sees that the node is drained.
 pub(crate) async fn finish<S: Runtime>(context: Arc<NodeContext<S>>) {
     let serving = context.inbox.serving();
-    // The task of an earlier drain may have missed its end.
+    // The task of an earlier drain may not have noticed that its drain ended.
     serving.set_drained(false);
     let work = async {
         while !context.mailbox.is_closed() {

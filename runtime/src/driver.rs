@@ -55,7 +55,7 @@ const ROUND: usize = 256;
 pub(crate) const VIEW_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The least time between two warnings of a stalled event loop.
 const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// How long connections may take to say goodbye, and the recorder to write what it has.
+/// How long connections may take to close gracefully, and the recorder to write its queue.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node that halts waits for its recording before it publishes `Halted`.
 const RECORDING_TIMEOUT: Duration = Duration::from_millis(200);
@@ -63,7 +63,7 @@ const RECORDING_TIMEOUT: Duration = Duration::from_millis(200);
 /// disk to end the work in progress.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who waits for the answer to a command.
+/// The recipient of the answer to a command.
 enum Waiting {
     Caller(Sender<Result<Answer, Refusal>>),
     Machine(MachineWaiter),
@@ -89,19 +89,19 @@ pub(crate) struct DriverParts<S: Runtime> {
     pub(crate) mailbox: Receiver<DriverEvent>,
     /// Closes when the last handle is dropped.
     pub(crate) handles: Receiver<Infallible>,
-    /// Closes when all tasks of the context are over.
+    /// Closes when all tasks of the context have ended.
     pub(crate) tasks: Receiver<Infallible>,
     pub(crate) wal_writer: Sender<Batch>,
-    /// Closes when the task of the WAL writer is over.
+    /// Closes when the task of the WAL writer has ended.
     pub(crate) wal_writer_finished: Receiver<Infallible>,
     pub(crate) recorder: Recorder,
-    /// Closes when the recorder's task is over.
+    /// Closes when the recorder's task has ended.
     pub(crate) recorder_finished: Receiver<Infallible>,
-    /// Waits here until the node has started.
+    /// The listener for peers, kept here until the node has started.
     pub(crate) listener: Option<S::Listener>,
-    /// The HTTP listeners, which also wait here until the node has started.
+    /// The HTTP listeners, also kept here until the node has started.
     pub(crate) http: Option<HttpListeners<S::Listener>>,
-    /// Closes when the node has started.
+    /// Receives a value when the node has started.
     pub(crate) started: Sender<()>,
     pub(crate) restart_method: RestartMethod,
 }
@@ -109,7 +109,7 @@ pub(crate) struct DriverParts<S: Runtime> {
 pub(crate) struct Driver<S: Runtime> {
     parts: DriverParts<S>,
     connections: BTreeMap<LinkId, Arc<Connection>>,
-    /// Where the peers listen whose connections the host does not use yet.
+    /// The peer's listening address for each connection that is not admitted yet.
     unadmitted: BTreeMap<LinkId, SocketAddr>,
     waiting: BTreeMap<Ticket, Waiting>,
     machines: Machines,
@@ -117,7 +117,7 @@ pub(crate) struct Driver<S: Runtime> {
     actions: Vec<Action>,
     /// The buffer into which each message of the node is encoded.
     body: Vec<u8>,
-    /// Connections that got something in this round.
+    /// The connections on which a message was queued in this round.
     touched: BTreeSet<LinkId>,
     records: Writer,
     last: Lsn,
@@ -127,7 +127,7 @@ pub(crate) struct Driver<S: Runtime> {
     /// Why the node has halted.
     halted: Option<String>,
     log: NoticeLog,
-    /// The term and the leader that subscribers were told last.
+    /// The term and the leader that were last reported to subscribers.
     leadership: Option<(Term, Option<NodeId>)>,
 }
 
@@ -188,7 +188,7 @@ impl<S: Runtime> Driver<S> {
         while !is_last_round {
             let deadline = self.deadline();
             let woken = self.wait(&mut timer, deadline).await;
-            // A deadline that means "at once" may lie far back.
+            // A deadline that means "at once" may be far in the past.
             let due = deadline.max(woke_at);
             woke_at = context.runtime.now();
             self.report_if_stalled(woke_at, woke_at.since(due));
@@ -338,7 +338,7 @@ impl<S: Runtime> Driver<S> {
                 relay,
             } => {
                 let link = connection.id();
-                // The node may have learned the origin of its log since the other end said hello.
+                // The node may have learned the origin of its log since the peer sent its hello.
                 if let Some(view) = self.parts.context.published.view() {
                     self.refuse_other_origin(view.origin, &connection);
                 }
@@ -412,9 +412,9 @@ impl<S: Runtime> Driver<S> {
         self.parts.recorder.after(&self.actions[before..]);
     }
 
-    /// Performs what the steps of this round asked for.
+    /// Performs the actions of this round.
     fn perform(&mut self) {
-        // First, so that an answer or an event finds its effect in the routes and the view.
+        // Publish first, so that the routes and the view reflect every answer and event below.
         self.publish_routes();
         self.publish_view();
         let mut actions = std::mem::take(&mut self.actions);
@@ -480,8 +480,8 @@ impl<S: Runtime> Driver<S> {
         self.view_due = now + VIEW_INTERVAL_MAX;
     }
 
-    /// Ends a connection that was made before the node knew the origin of its log, if the other end
-    /// has another one.
+    /// Ends a connection that was made before the node knew the origin of its log, if the peer's
+    /// log has a different origin.
     fn refuse_other_origin(&self, ours: LogOrigin, connection: &Connection) {
         if let Some(Err(reason)) = connection.origin().map(|theirs| ours.check(theirs)) {
             let reason = PeerRefusal::of_close(reason);
@@ -500,10 +500,10 @@ impl<S: Runtime> Driver<S> {
                 last: self.last,
                 writes,
             };
-            // A closed queue means that the disk failed, and the event that says so is on its way.
+            // A closed queue means that the disk failed, and that `Halt` is about to arrive.
             let _disk_failed = self.parts.wal_writer.try_send(batch);
         }
-        // If it ends without that event, it has panicked.
+        // If the WAL writer ends without that event, it has panicked.
         let parts = &self.parts;
         if parts.wal_writer_finished.is_closed()
             && parts.mailbox.is_empty()
@@ -549,12 +549,13 @@ impl<S: Runtime> Driver<S> {
             .spawn(connecting::dial(context.clone(), address, expected, true));
     }
 
-    /// The host uses a connection from now on.
+    /// Makes a connection available to the host.
     fn admit(&mut self, link: LinkId) {
         if let Some(address) = self.unadmitted.remove(&link)
             && let Some(connection) = self.connections.get(&link)
         {
-            // What is sent from now on belongs to the session that goes on.
+            // Admit first, so that later sends belong to the session that this connection
+            // continues.
             connection.admit();
             let directory = &self.parts.context.directory;
             directory.add(connection.clone(), address);
@@ -628,7 +629,7 @@ impl<S: Runtime> Driver<S> {
         }
     }
 
-    /// Ends the connections and the tasks; what is queued for the disk still gets there.
+    /// Ends the connections and the tasks. Queued records are still written to the disk.
     async fn stop(self, stop_reason: StopReason) {
         let Driver {
             mut parts, waiting, ..
@@ -667,7 +668,7 @@ impl<S: Runtime> Driver<S> {
             .await;
         // No connection and no timer is left that could end a call, and the rest may take long.
         context.directory.fail_all();
-        // Before the log is released: the next boot must find what the states have committed.
+        // Before the log is released: the next boot must find the states' last commits.
         let _late = context
             .runtime
             .within(FLUSH_TIMEOUT, context.machines.until_idle())

@@ -34,7 +34,7 @@ pub(crate) fn duration_text(duration: Duration) -> String {
 /// Deserializes a duration such as `"500ms"`.
 pub(crate) fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
     let text = String::deserialize(deserializer)?;
-    let malformed = || format!("\"{text}\" is no time; write it like \"500ms\" or \"2s\"");
+    let malformed = || format!("\"{text}\" is not a duration; write it like \"500ms\" or \"2s\"");
     parse_duration(&text).ok_or_else(|| serde::de::Error::custom(malformed()))
 }
 

@@ -60,12 +60,12 @@ pub enum StartError {
     #[error(transparent)]
     ConfigFile(#[from] ConfigFileError),
     /// The certificate is that of an operator or a client.
-    #[error("{0} is no node: it connects to nodes with `Client`")]
+    #[error("{0} is not a node: it connects to nodes with `Client`")]
     NotANode(Subject),
     /// The configuration is wrong; all problems are listed.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The address cannot be listened on.
+    /// The node cannot listen on the address.
     #[error("cannot listen on {address}: {error}")]
     Listen {
         /// The address that could not be bound.
@@ -76,7 +76,7 @@ pub enum StartError {
     },
     /// The node listens on a wildcard address and cannot determine which address to advertise.
     #[error(
-        "listening on {address} does not say where the other nodes reach this one, and it has \
+        "cannot choose an address to advertise: the node listens on {address} and has \
          no usable default route: set `address` in quorate.toml, or `advertise` in the builder"
     )]
     NoAddress {
@@ -184,7 +184,7 @@ pub enum Error {
     /// The control log did not commit the command in time, but may still do so. It is safe to
     /// retry.
     #[error(
-        "not decided in time; it may be yet, and calling again does no harm{}",
+        "not decided in time; the command may still take effect, and calling again is safe{}",
         lines(problems.iter())
     )]
     NoDecision {
@@ -203,7 +203,7 @@ pub enum Error {
     NoTarget(#[from] NoTarget),
     /// No node holds the role that the request needs, and without a quorum none can be granted it.
     #[error(
-        "nobody holds the role `{role}`, and without a quorum nobody can be given it: \
+        "no node holds the role `{role}`, and it cannot be granted without a quorum: \
          `health_check` says what is missing"
     )]
     NoQuorum {
@@ -224,8 +224,8 @@ pub enum Error {
         /// The name of the role.
         role: RoleName,
     },
-    /// The node is a witness or drains, so it would not serve the role.
-    #[error("{target} is a witness or drains, so it takes no role: choose another node")]
+    /// The node is a witness or is draining, so it would not serve the role.
+    #[error("{target} is a witness or is draining, so it takes no role: choose another node")]
     TakesNoRole {
         /// The node that was to get the role.
         target: NodeId,
@@ -300,14 +300,14 @@ pub enum Error {
     },
     /// The only participant of a transaction died, or lost its connection for too long, before it
     /// reported the outcome.
-    #[error("{target} is gone, and may have committed the transaction or not: look there")]
+    #[error("{target} is gone, and may or may not have committed the transaction: check there")]
     OutcomeUnknown {
         /// The participant, which may or may not have committed.
         target: NodeId,
     },
     /// The session no longer exists.
     #[error(
-        "session {session} is lost: it has ended, nobody has used it for an hour, or the two nodes \
+        "session {session} is lost: it has ended, it was unused for an hour, or the two nodes \
          that held it died or were cut off together. Open another one"
     )]
     SessionLost {
@@ -331,7 +331,7 @@ pub enum Error {
     /// The caller's certificate does not permit the operation.
     #[error("not allowed: {reason}")]
     Forbidden {
-        /// Who may not do what, and which rule says so.
+        /// The caller, the operation, and the rule that forbids it.
         reason: String,
     },
     /// The client could not connect to any node.
@@ -354,7 +354,7 @@ pub enum Error {
         name: MachineName,
     },
     /// The host's function that [answers](crate::Replicated::answer) a client has panicked.
-    #[error("the host of the replicated state `{name}` panicked at this question; see its log")]
+    #[error("the host of the replicated state `{name}` panicked while answering; see its log")]
     Panicked {
         /// The name of the replicated state.
         name: MachineName,
@@ -397,8 +397,8 @@ pub enum Error {
     },
     /// This node cannot leave, because another member lacks one of its replicated states on disk
     /// and is not fetching it or cannot store it, or because no other voter is alive to confirm
-    /// that it has it. Without a quorum, no member can confirm that either.
-    #[error("{node} may lack the replicated state `{name}` that this node would take away")]
+    /// that it has the state. Without a quorum, no member can confirm that either.
+    #[error("this node cannot leave: {node} may lack the replicated state `{name}`")]
     StateMissing {
         /// The name of the replicated state.
         name: MachineName,
@@ -532,7 +532,7 @@ impl From<Error> for io::Error {
 /// A stream ended before it was complete: its writer aborted it, or the session with its node was
 /// lost.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the stream from {from} was given up before its end")]
+#[error("the stream from {from} was aborted before its end")]
 #[non_exhaustive]
 pub struct StreamAborted {
     /// The node that wrote the stream.

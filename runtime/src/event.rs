@@ -60,8 +60,8 @@ pub enum ClusterEvent {
         /// The boot of the node that left.
         peer: Peer,
     },
-    /// A member has a new address. It is also reported, with the old address, when a lie about the
-    /// member's zone or its being a witness arrives or is corrected.
+    /// A member has a new address. It is also reported, with the old address, when a false claim
+    /// about the member's zone or witness flag arrives or is corrected.
     Moved {
         /// The member that moved.
         peer: Peer,
@@ -73,8 +73,8 @@ pub enum ClusterEvent {
     /// after four or more deaths) and no member is suspected, and at the latest ten periods after
     /// the first change.
     ViewChanged(View),
-    /// The leader changed, or no leader is known now. A learner names its leader until that one is
-    /// declared dead or another one leads, even if it has stepped down. Use
+    /// The leader changed, or no leader is known now. A learner keeps naming its leader, even after
+    /// that node has stepped down, until it is declared dead or another node leads. Use
     /// [`Status::has_quorum`](crate::Status::has_quorum) to see whether the leader still leads.
     LeaderChanged {
         /// The current Raft term.
@@ -113,13 +113,13 @@ pub enum ClusterEvent {
         restart: Option<LogIndex>,
     },
     /// A rolling restart made progress, or ended. A node that lags may miss the end: an event with
-    /// another `id` says that the earlier one is over.
+    /// another `id` means that the earlier restart has ended.
     Restart(RestartPlan),
     /// Advice on whether this node should keep serving during a partition, for hosts that would
     /// continue without a quorum. See `split_brain` in the configuration. A node may serve
-    /// from its start, and only a change is reported, so the side that goes on gets no event.
+    /// from its start, and only a change is reported, so the side that keeps serving gets no event.
     SplitBrain {
-        /// Whether this node should stop, or may go on again. It is never `Wait`.
+        /// Whether this node should stop, or may serve again. It is never `Wait`.
         verdict: Verdict,
         /// The strategy that produced the verdict.
         strategy: Strategy,

@@ -92,7 +92,7 @@ impl<S: Runtime> Drop for Inner<S> {
 pub(crate) struct Setup {
     pub(crate) config: Config,
     pub(crate) listen: SocketAddr,
-    /// Where the others reach this node; by default where it listens.
+    /// The address at which other nodes reach this one; by default the listening address.
     pub(crate) advertise: Option<SocketAddr>,
     pub(crate) settings: Settings,
     pub(crate) authorizer: Authorizer,
@@ -114,7 +114,7 @@ struct Running<S: Runtime> {
     http: HttpConfig,
     /// Closes when the node has stopped.
     finished: Receiver<Infallible>,
-    /// Its closing tells the driver that no handle is left.
+    /// Dropped with the last handle, which stops the driver.
     _handles: Sender<Infallible>,
 }
 
@@ -189,9 +189,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// [`Error::Refused`] with `Refusal::NotConfirmed` when no leader is known, the leader changed,
-    /// the connection to it broke, the read timed out, or too many reads are waiting. So does a
-    /// follower that has just started, until it has applied the cluster's feature level. It is safe
-    /// to retry.
+    /// the connection to it broke, the read timed out, or too many reads are waiting. A follower
+    /// that has just started returns the same error until it has applied the cluster's feature
+    /// level. It is safe to retry.
     pub async fn read_latest(&self, key: &str) -> Result<Option<Register>, Error> {
         let key = key.to_owned();
         let Answer::Register(register) = self.ask(Command::ReadLatest { key }).await? else {
@@ -443,9 +443,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         view.ok_or_else(|| self.stop_reason())
     }
 
-    /// The view for a question of the host, which may ask in a loop until the answer changes.
+    /// Yields and then returns the view, because the host may poll in a loop until it changes.
     async fn view_after_yield(&self) -> Result<Arc<PublishedView>, Error> {
-        // Unlike `Runtime::wake_later`, this ends under a `block_on` on a thread of the runtime.
+        // Unlike `Runtime::wake_later`, this completes under a `block_on` on a thread of the
+        // runtime.
         futures_lite::future::yield_now().await;
         self.view().await
     }

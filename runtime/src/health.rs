@@ -1,8 +1,9 @@
 //! [`HealthCheckResult`]: the cluster's health for a person or a health endpoint, derived from the
 //! node's view.
 //!
-//! Of three nodes n3 was killed. Seconds later `health_check` on n1 says `Degraded`, who leads, and
-//! "dead: n3 (10.0.0.3:7000). Start them again, or take them out of the cluster by `remove_node`".
+//! Example: n3 of three nodes is killed. Seconds later `health_check` on n1 returns `Degraded`, the
+//! leader, and the problem "dead: n3 (10.0.0.3:7000). Start them again, or take them out of the
+//! cluster by `remove_node`".
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -145,7 +146,7 @@ impl HealthCheckResult {
             )
         }));
         if view.has_left {
-            // What it knows of the others is out of date.
+            // Its view of the other members is out of date.
             let node = status.me.node;
             problems = vec![format!(
                 "{node} has left the cluster: stop it, or call `join_cluster`"
@@ -209,30 +210,30 @@ fn problems_of_voters(status: &Status, quorum: &Quorum, members: &[Member]) -> V
     for shortfall in &quorum.shortfalls {
         problems.push(match shortfall {
             Shortfall::Voters { live, needed } => format!(
-                "{live} of the voters {voters} live, a majority is {needed}: nothing can be \
-                 decided before more of them run"
+                "{live} of the voters {voters} are alive, a majority is {needed}: nothing can be \
+                 decided until more of them run"
             ),
             Shortfall::Nodes { live, needed } => {
-                format!("{live} nodes live, `quorum.nodes_min` asks for {needed}: start more nodes")
+                format!("{live} nodes alive, `quorum.nodes_min` needs {needed}: start more nodes")
             }
             Shortfall::Zones { live, needed } => format!(
-                "nodes live in {live} zones, `quorum.zones_min` asks for {needed}: start nodes in \
+                "nodes run in {live} zones, `quorum.zones_min` needs {needed}: start nodes in \
                  other zones"
             ),
         });
     }
     if !quorum.has_leader && quorum.shortfalls.is_empty() {
         problems.push(format!(
-            "no leader is known, though a majority of the voters {voters} lives: an election \
-             takes less than a second; if this lasts, look whether they reach each other, and \
-             whether the status of one says that it has lost its log"
+            "no leader is known, though a majority of the voters {voters} is alive: an election \
+             takes less than a second; if this lasts, check whether they reach each other, and \
+             whether the status of one of them reports a lost log"
         ));
     }
     let is_known = |voter: &NodeId| members.iter().any(|member| member.node == *voter);
     let unknown = list(voters.iter().filter(|voter| !is_known(voter)));
     problems.extend(unknown.map(|unknown| {
         format!(
-            "of the voters, {unknown} never showed up here: start them, and call `join_cluster` \
+            "of the voters, {unknown} never joined here: start them, and call `join_cluster` \
              with the address of a node that runs; if they run, look for refusals in the log"
         )
     }));
@@ -271,8 +272,8 @@ fn problems_of_members(members: &[Member]) -> impl Iterator<Item = String> {
     });
     let suspected = in_state(State::Suspect).map(|suspected| {
         format!(
-            "suspected: {suspected}. They do not answer and count as dead soon; look whether their \
-             machines are overloaded or cut off"
+            "suspected: {suspected}. They do not answer and will soon be declared dead; check \
+             whether their machines are overloaded or cut off"
         )
     });
     dead.into_iter().chain(suspected)
@@ -283,17 +284,17 @@ fn problems_of_members(members: &[Member]) -> impl Iterator<Item = String> {
 fn problem_of_link(link: &LinkHealth) -> Option<String> {
     let (node, delays) = (link.node, link.delays);
     let parts = [
-        (delays.latency, "its round trip"),
-        (delays.jitter, "round trips that differ much"),
-        (delays.transfer, "a low bandwidth"),
+        (delays.latency, "latency"),
+        (delays.jitter, "jitter"),
+        (delays.transfer, "low bandwidth"),
         (delays.loss, "lost packets"),
     ];
     let (_, cause) = parts.iter().max_by_key(|(delay, _)| *delay)?;
     (link.quality > 0).then(|| {
         format!(
-            "the link with {node} is slower than it was, mostly for {cause} ({:.1} % lost, {:.1?} \
-             on average): look at the network between here and there, at how much your programs \
-             send over it, and at the load of {node}",
+            "the link with {node} is slower than it was, mostly due to {cause} ({:.1} % lost, \
+             {:.1?} on average): check the network between the two nodes, how much your programs \
+             send over it, and the load of {node}",
             f64::from(link.loss.permille) / 10.0,
             link.latency.average
         )
@@ -318,21 +319,21 @@ pub(crate) fn problem_of_partition(partition: &PartitionStatus) -> Option<String
         }
     };
     Some(format!(
-        "{found}. Look at the network and the firewalls between them, and for refusals in the log"
+        "{found}. Check the network and firewalls between them, and look for refusals in the log"
     ))
 }
 
-/// What a certificate with this much time left does, for a sentence.
+/// Describes when a certificate expires, as the predicate of a sentence.
 pub(crate) fn describe_expiry(left: Duration) -> String {
     match left.as_secs() / (24 * 3600) {
         0 if left.is_zero() => "has expired".to_owned(),
-        0 => "ends in less than a day".to_owned(),
-        1 => "ends in 1 day".to_owned(),
-        days => format!("ends in {days} days"),
+        0 => "expires in less than a day".to_owned(),
+        1 => "expires in 1 day".to_owned(),
+        days => format!("expires in {days} days"),
     }
 }
 
-/// Items for a sentence; `None` if there are none.
+/// Joins items with commas; `None` if there are none.
 fn list(items: impl Iterator<Item = impl fmt::Display>) -> Option<String> {
     let items: Vec<String> = items.map(|item| item.to_string()).collect();
     (!items.is_empty()).then(|| items.join(", "))
@@ -345,7 +346,7 @@ mod tests {
     use super::*;
     use crate::published_view::tests::view;
 
-    /// What n1 says of such a cluster.
+    /// The health that n1 reports for such a cluster.
     fn health(voters: &[u64], states: &[State], missing: &[Shortfall]) -> HealthCheckResult {
         HealthCheckResult::of(&view(voters, states, missing), None, &[])
     }

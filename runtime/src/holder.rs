@@ -1,6 +1,6 @@
-//! Who holds a certificate. Its subject alternative names hold exactly one DNS name of the form
-//! `<holder>.<cluster>.quorate`, where the holder is a node (`n1`), an operator (`operator-anna`)
-//! or a client (`client-billing`).
+//! The holder of a certificate. The subject alternative names contain exactly one DNS name of the
+//! form `<holder>.<cluster>.quorate`, where the holder is a node (`n1`), an operator
+//! (`operator-anna`) or a client (`client-billing`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -74,7 +74,7 @@ impl FromStr for Holder {
     }
 }
 
-/// What a certificate says about its holder.
+/// The holder and the cluster that a certificate names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Subject {
     /// The node, operator or client that holds the certificate.
@@ -104,7 +104,7 @@ impl fmt::Display for Name {
     }
 }
 
-/// Why a certificate does not say who holds it.
+/// Why a certificate does not identify its holder.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameProblem {
@@ -144,7 +144,7 @@ pub enum NameProblem {
     },
 }
 
-/// Whom a certificate is for, as its subject alternative names say.
+/// Returns the subject that a certificate's subject alternative names identify.
 ///
 /// # Errors
 /// [`NameProblem`] when they do not name exactly one holder.

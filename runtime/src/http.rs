@@ -6,16 +6,17 @@
 //! state machine. Bind them where only operators, load balancers and Prometheus can reach them:
 //! there is no authentication.
 //!
-//! Whatever clients do, the node pays a bounded price:
+//! The cost to the node is bounded, whatever clients do:
 //!
-//! * I1: [`CONNECTIONS_MAX`] connections are open at a time. A further one ends the oldest.
-//! * I2: a request has `HEAD_BYTES_MAX` bytes and [`REQUEST_TIMEOUT`]; one request, one
-//!   connection.
+//! * I1: at most [`CONNECTIONS_MAX`] connections are open at a time. A further one closes the
+//!   oldest.
+//! * I2: a request is limited to `HEAD_BYTES_MAX` bytes and [`REQUEST_TIMEOUT`]. Each connection
+//!   carries one request.
 //! * I3: long answers are rendered one at a time, and the node's tasks run between them.
 //!
 //! Example: 10 000 clients connect and send nothing. 64 of their connections are open at any
 //! moment. HAProxy connects, sends its request in the same millisecond and has its answer before 64
-//! others have come.
+//! more connections arrive.
 
 mod agent;
 mod endpoints;
@@ -43,22 +44,23 @@ use crate::recorder;
 use crate::runtime::{Runtime, Writer};
 use crate::yielding::yield_now;
 
-/// Connections open at a time, of each service.
+/// The maximum number of open connections per service.
 const CONNECTIONS_MAX: usize = 64;
 /// Longest piece of a recording that is read at once.
 const RECORDING_PIECE_BYTES: usize = 1 << 20;
-/// Reads of recordings at a time. Each takes one of the threads that also write the log.
+/// The maximum number of concurrent reads of recordings. Each takes one of the threads that also
+/// write the log.
 const RECORDING_READS_MAX: usize = 16;
 /// How long a connection may take, from its first byte to its end.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long accepting pauses after it failed, as it does without file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The listeners for HTTP and for the agent check, as far as they are wanted.
+/// The listeners for HTTP and for the agent check, if they are configured.
 pub(crate) struct HttpListeners<L> {
     pub(crate) endpoints: Option<L>,
     pub(crate) agent: Option<L>,
-    /// Where they listen.
+    /// The addresses that they listen on.
     pub(crate) addresses: HttpConfig,
 }
 
@@ -137,7 +139,7 @@ async fn follow_events<S: Runtime>(context: &NodeContext<S>) {
 
 /// Answers requests until the node stops.
 async fn serve<S: Runtime>(context: Arc<NodeContext<S>>, listener: S::Listener) {
-    // Not the turn of requests over TLS: a flood here must not delay an operator.
+    // Do not share the queue of requests over TLS: a flood here must not delay an operator.
     let turn = async_channel::bounded(1);
     let endpoints = Arc::new(Endpoints::new(context.clone(), turn));
     accept(&context, &listener, |mut reader, mut writer| {

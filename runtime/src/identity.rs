@@ -36,7 +36,7 @@ pub struct Identity {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
     pub(crate) admission: Admission,
-    /// Where it was read.
+    /// The files that the identity was loaded from.
     pub(crate) source: Option<Source>,
 }
 
@@ -44,7 +44,7 @@ pub struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Source {
     pub(crate) directory: PathBuf,
-    /// A hash of their contents, and of a mode of the key that a start would refuse.
+    /// A hash of their contents, and of the key's mode if that exposes the key.
     contents: u64,
 }
 
@@ -80,14 +80,14 @@ impl Source {
 /// Which holders of certificates of our authorities are accepted, and what they may do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Admission {
-    /// Everyone, if there is no list.
+    /// The accepted holders; `None` accepts all.
     allowed: Option<BTreeSet<Holder>>,
     /// Serial numbers in hex, without leading zeros.
     revoked: BTreeSet<String>,
-    /// All that the table of rights gives them, if there is no list.
+    /// The rights that operators keep; `None` keeps all that the table of rights gives them.
     operators_may: Option<BTreeSet<Right>>,
     clients_may: Option<BTreeSet<Right>>,
-    /// The configuration file beside the identity's files.
+    /// Whether the configuration file beside the identity's files restricts peers.
     pub(crate) file: FileRules,
 }
 
@@ -117,7 +117,7 @@ impl Admission {
         let plain = |serial: T| {
             let digits = serial.as_ref().replace(':', "").to_ascii_lowercase();
             let digits = digits.trim_start_matches('0').to_owned();
-            // Whole bytes.
+            // Pad to whole bytes.
             if digits.len() % 2 == 0 {
                 digits
             } else {
@@ -127,7 +127,7 @@ impl Admission {
         self.revoked.extend(serials.into_iter().map(plain));
     }
 
-    /// Obeys the table `[identity]` of a configuration file, too.
+    /// Adds the restrictions from the table `[identity]` of a configuration file.
     pub(crate) fn restricted(mut self, table: IdentityTable) -> Admission {
         self.allowed = in_both(self.allowed, table.allow_only.map(BTreeSet::from_iter));
         self.operators_may = in_both(self.operators_may, table.operators_may);
@@ -199,7 +199,7 @@ pub enum IdentityError {
     /// The configuration beside the certificate cannot be used.
     #[error(transparent)]
     Config(#[from] ConfigFileError),
-    /// The certificate does not say who holds it.
+    /// The certificate does not identify its holder.
     #[error("{}: {problem}", file.display())]
     Name {
         /// The certificate's file.

@@ -1,15 +1,16 @@
 //! The inbox: the messages that have arrived for the host, in order.
 //!
 //! Flow control bounds most messages: their sender gets new credit as the host takes them out. Long
-//! messages and what this node sends to itself share a room, in which no sender can shut out the
-//! others: each may hold as much as it leaves free. Of 256 MiB one sender holds up to 128, the next
-//! up to 64, and so on. The queue of streams that wait for the host is shared like it.
+//! messages and this node's messages to itself share one memory budget, the *shared room*. No
+//! sender can shut the others out of it: each may hold as much as it leaves free. Of 256 MiB one
+//! sender holds up to 128, the next up to 64, and so on. The queue of streams that wait for the
+//! host is shared by the same rule.
 //!
 //! A sender is the holder of one certificate: a node, an operator or a client, over all its
 //! connections.
 //!
-//! What one read of a socket brings is put in at once, and credit is given back once for all that
-//! is taken at once: neither costs anything per message.
+//! The messages of one socket read are enqueued as a batch, and credit is returned once for each
+//! batch that the host takes, so neither has a cost per message.
 
 pub(crate) mod usage;
 
@@ -52,7 +53,7 @@ const CAPACITY_KEPT: usize = 8192;
 #[derive(Debug)]
 pub struct Messages {
     all: Arc<Receivers>,
-    /// What it waits for when it is polled as a stream.
+    /// The listener that it waits on when it is polled as a stream.
     arrived: Option<EventListener>,
 }
 
@@ -96,7 +97,8 @@ struct Queue {
     held: Mutex<Held>,
     /// Wakes one waiting host for each message.
     arrived: Event,
-    /// Wakes all streams: one that is polled no more would keep the message from the others.
+    /// Wakes all receivers that wait as a `Stream`: one that is no longer polled would otherwise
+    /// swallow the wake-up.
     streams_arrived: Event,
     /// Wakes all that wait for an [`IncomingStream`].
     opened: Event,
@@ -114,13 +116,13 @@ impl fmt::Debug for Queue {
 #[derive(Debug, Default)]
 struct Held {
     messages: VecDeque<Incoming>,
-    /// Whose credit the messages use. The runs cover all messages, in order.
+    /// The senders whose credit the messages use. The runs cover all messages, in order.
     runs: VecDeque<Run>,
     /// The streams that the host has not accepted.
     streams: VecDeque<IncomingStream>,
-    /// Of senders that are connected or have messages here.
+    /// The usage of senders that are connected or have messages here.
     usages: BTreeMap<Holder, Weak<Usage>>,
-    /// Of this node itself.
+    /// The usage of this node's messages to itself.
     own: Usage,
     is_closed: bool,
 }
@@ -170,7 +172,8 @@ impl Held {
         self.release(room, &buffer[first..])
     }
 
-    /// Releases what messages of the first run have held, now that they have left the queue.
+    /// Releases the memory and credit of messages of the first run, now that they have left the
+    /// queue.
     #[inline]
     fn release(&mut self, room: &SharedRoom, taken: &[Incoming]) -> Option<Due> {
         let run = self.runs.front_mut()?;
@@ -191,8 +194,8 @@ impl Held {
         };
         let to = from?;
         if session != Some(to.delivering()) {
-            // These bytes are not of the present window. With full credit for them, each lost
-            // session would add a window to what a slow host keeps; with none, senders give up.
+            // These bytes belong to an earlier session. With full credit for them, each lost
+            // session would add a window to the backlog of a slow host; with none, senders give up.
             costs = costs.map(|it| it / 2);
         }
         Some(Due { to, costs })
@@ -252,19 +255,19 @@ impl Queue {
         Ok(Some(stream))
     }
 
-    /// Waits until `look` returns a value. Returns `None` when nothing more will arrive.
+    /// Waits until `try_pop` returns a value. Returns `None` when nothing more will arrive.
     async fn wait<T>(
         &self,
         event: &Event,
-        mut look: impl FnMut(&Queue) -> Result<Option<T>, ()>,
+        mut try_pop: impl FnMut(&Queue) -> Result<Option<T>, ()>,
     ) -> Option<T> {
         poll_fn(|cx| self.poll_proceed(cx)).await;
         loop {
-            if let Some(found) = look(self).ok()? {
+            if let Some(found) = try_pop(self).ok()? {
                 return Some(found);
             }
             let arrived = event.listen();
-            if let Some(found) = look(self).ok()? {
+            if let Some(found) = try_pop(self).ok()? {
                 return Some(found);
             }
             arrived.await;
@@ -287,9 +290,9 @@ impl Messages {
         if limit == 0 {
             return 0;
         }
-        let look = |queue: &Queue| queue.pop_many(buffer, limit);
+        let try_pop = |queue: &Queue| queue.pop_many(buffer, limit);
         let queue = &self.all.queue;
-        queue.wait(&queue.arrived, look).await.unwrap_or(0)
+        queue.wait(&queue.arrived, try_pop).await.unwrap_or(0)
     }
 
     /// Returns the next message if one is queued, without waiting.
@@ -391,7 +394,7 @@ impl Inbox {
         }
     }
 
-    /// Puts in what this node sends to itself; gives it back when the inbox is full or closed.
+    /// Enqueues a message of this node to itself. Returns it if the inbox is full or closed.
     #[allow(clippy::result_large_err)] // The caller tries again with it.
     pub(crate) fn offer(&self, incoming: Incoming) -> Result<(), Incoming> {
         if !self.has_room(&self.queue.lock().own, incoming.shared_bytes()) {
@@ -402,7 +405,8 @@ impl Inbox {
         one.pop().map_or(Ok(()), Err)
     }
 
-    /// Puts in what a sender had credit or room for; leaves it when the inbox is closed.
+    /// Enqueues messages that a sender had credit or room for. Leaves them in `incoming` if the
+    /// inbox is closed.
     pub(crate) fn put(&self, from: Option<&Arc<Peer>>, incoming: &mut Vec<Incoming>) {
         let count = incoming.len();
         if count == 0 {
@@ -421,7 +425,7 @@ impl Inbox {
         usage.add(cost);
         self.queue.room.take(usage, shared);
         // A host that keeps up leaves the queue empty, and then the two buffers change places. A
-        // connection must not keep a buffer that is much longer than what it brings.
+        // connection must not keep a buffer that is much larger than its batches.
         if held.messages.is_empty() && held.messages.capacity() <= 4 * count {
             let empty = replace(&mut held.messages, take(incoming).into());
             *incoming = empty.into();
@@ -625,7 +629,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_inbox_gives_what_it_has_and_takes_no_more() {
+    fn closed_inbox_yields_its_queued_messages_and_refuses_new_ones() {
         let (inbox, messages) = test_inbox(&Config::LAN);
         let mut two = vec![message(1), message(2)];
         inbox.put(None, &mut two);
@@ -692,7 +696,7 @@ mod tests {
     }
 
     #[test]
-    fn many_are_taken_in_their_order_and_no_more_than_asked_for() {
+    fn next_many_keeps_the_order_and_respects_its_limit() {
         let (inbox, messages) = test_inbox(&config());
         let mut taken = Vec::new();
         let mut take = |limit| {

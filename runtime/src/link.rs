@@ -50,15 +50,15 @@ pub(crate) struct Connection {
     certificates: Vec<CertificateDer<'static>>,
 }
 
-/// What the writer does next.
+/// The writer's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Write, then ask again.
     Write,
-    /// Only acknowledgements are to be sent: let others run first, so that what the host answers
-    /// can leave together with them.
+    /// Only acknowledgements are to be sent: yield first, so that the host's replies can leave
+    /// together with them.
     Linger,
-    /// Wait until there is something.
+    /// Wait until there is something to send.
     Wait,
     /// Write, then end.
     Finish,
@@ -110,8 +110,8 @@ impl Connection {
         Some(self.link.lock().link.peer()?.origin)
     }
 
-    /// Queues a frame that is not retransmitted; the writer is woken by [`Peer::flush`], once for
-    /// many.
+    /// Queues a frame that is not retransmitted; call [`Peer::flush`] to wake the writer, once for
+    /// a batch.
     pub(crate) fn submit_quietly(
         &self,
         priority: Priority,
@@ -125,7 +125,7 @@ impl Connection {
         quorate_core::wire::submit(&mut state.link, priority, code, body)
     }
 
-    /// Lets the host talk with the other one: the session continues over this connection.
+    /// Admits the peer for host traffic: the session continues over this connection.
     pub(crate) fn admit(&self) {
         let (now, mut received) = (self.peer.now(), Received::default());
         let mut state = self.link.lock();
@@ -140,14 +140,14 @@ impl Connection {
         drop(state);
         woken.wake();
         self.peer.flush();
-        // The peer's resume was wrong.
+        // The peer's resume was invalid.
         if !received.events.is_empty() {
             self.cut();
         }
     }
 
-    /// Says goodbye and ends, after what was accepted has arrived; unless another connection to the
-    /// peer delivers that.
+    /// Sends the queued frames and a goodbye, then ends. If another connection to the peer takes
+    /// over the session, that one sends the session's frames.
     pub(crate) fn close(&self) {
         let mut state = self.link.lock();
         if state.stage == Stage::Open {
@@ -201,7 +201,7 @@ impl Connection {
         let is_wanted = has_room || link.wants_transmit(session) || !wire.is_empty();
         let has_ended = |event: &ConnectionEvent| matches!(event, ConnectionEvent::Ended(_));
         if received.events.iter().any(has_ended) {
-            // Before anybody sends something over it in a new session.
+            // Mark it closed now, before a sender uses it in a new session.
             self.link.is_open.store(false, Ordering::Release);
         }
         drop(peer);
@@ -238,8 +238,8 @@ impl Connection {
         self.peer.flush();
     }
 
-    /// Appends the bytes to send over the socket. After a pause acknowledgements are sent alone,
-    /// too.
+    /// Appends the bytes to send over the socket. If only acknowledgements are due, it sends them
+    /// only once the writer `has_lingered`.
     fn transmit(&self, out: &mut WriteBuffer, has_lingered: bool) -> Next {
         let now = self.peer.now();
         let mut guard = self.link.lock();

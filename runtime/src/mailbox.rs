@@ -1,4 +1,4 @@
-//! The mailbox of the driver: what the other tasks and the host tell the node.
+//! The mailbox of the driver: the events that the other tasks and the host send to the node.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -41,7 +41,7 @@ pub(crate) enum DriverEvent {
         /// This node did not end it.
         is_lost: bool,
     },
-    /// Of a state machine of the host, or of its callers.
+    /// A call from one of the host's state machines, or from a caller of one.
     Machine(Call),
     DialFailed {
         address: SocketAddr,
@@ -50,23 +50,23 @@ pub(crate) enum DriverEvent {
     Received {
         link: LinkId,
         message: Message,
-        /// Of the connection's [`Window`].
+        /// The marker of the connection's [`Window`], if this message carries it.
         _marker: Option<oneshot::Sender<Infallible>>,
     },
     Persisted(Lsn),
     DiskStalled,
-    /// The disk has failed, or a task that the node cannot do without.
+    /// The disk or a critical task has failed.
     Halt {
         reason: String,
     },
     Shutdown,
 }
 
-/// Limits what one connection has in the mailbox. A peer that floods the node then takes little
-/// memory, and delays other peers only briefly.
+/// Limits the messages of one connection in the mailbox. A peer that floods the node then takes
+/// little memory, and delays other peers only briefly.
 ///
-/// One message in each window carries a marker, which the driver drops with it. The next marker
-/// waits for that.
+/// One message in each window carries a marker, which the driver drops with the message. The
+/// message with the next marker waits until then.
 #[derive(Default)]
 pub(crate) struct Window {
     messages: usize,

@@ -1,4 +1,4 @@
-//! Passes what connections measure by themselves on to the node, which judges the links by it.
+//! Forwards the measurements of connections to the node, which rates the links with them.
 //!
 //! Each acknowledgement on a connection measures a round trip. The task samples one per
 //! second and connection, and passes the samples to the node in batches. So a busy link costs no
@@ -59,7 +59,7 @@ fn add(measured: &mut BTreeMap<NodeId, Measurement>, node: NodeId, path: PathMea
     known.round_trips.push(path.round_trip);
     let is_at_least = !path.is_saturated;
     let before = known.bandwidth;
-    // What a busy link showed is worth more than what an idle one did.
+    // A sample from a saturated link takes precedence over one from an idle link.
     if before.is_none_or(|before| {
         (!before.is_at_least, before.bytes_per_second) < (!is_at_least, path.bytes_per_second)
     }) {

@@ -84,7 +84,7 @@ pub(crate) struct Serving {
 type Parity = u8;
 
 impl Serving {
-    /// How busy the host says it is.
+    /// Sets the load that the host reports.
     pub(crate) fn set_busy(&self, busy: Permille) {
         self.busy.store(busy.get(), Ordering::Relaxed);
     }
@@ -94,7 +94,7 @@ impl Serving {
         self.stops_for.fetch_max(plan.0, Ordering::SeqCst);
     }
 
-    /// Takes requests again, unless a later plan refuses them.
+    /// Accepts requests again, unless a later plan refuses them.
     pub(crate) fn serve_again(&self, plan: LogIndex) {
         let order = Ordering::SeqCst;
         let _later = self.stops_for.compare_exchange(plan.0, 0, order, order);

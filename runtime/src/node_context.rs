@@ -59,7 +59,7 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) event_bus: EventBus,
     pub(crate) services: Arc<Services>,
     pub(crate) directory: Directory,
-    /// The dials that the host's sends wait for. Each says whether the node was at the address.
+    /// The dials that the host's sends wait for. Each returns whether the node was at its address.
     pub(crate) dials: SingleFlight<(NodeId, SocketAddr), bool>,
     /// The leave that the host or an operator waits for.
     pub(crate) leaving: SingleFlight<(), Option<Result<Answer, Refusal>>>,
@@ -79,14 +79,14 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) recorder_token: Arc<()>,
     /// Each read of a recording holds a clone.
     pub(crate) recording_reads: Arc<()>,
-    /// Has room for one request over TLS, whose long page is rendered next.
+    /// A one-slot queue: requests over TLS take turns to render long pages.
     pub(crate) page_turn: (Sender<()>, Receiver<()>),
     /// The data directory, unless the log lives elsewhere.
     pub(crate) data: Option<PathBuf>,
     /// The hello of this boot, without the log origin and the number of the process; known once the
     /// node has started.
     pub(crate) hello: OnceLock<Hello>,
-    /// The keys of the numbers that each peer knows this process by.
+    /// The hash keys from which `hello_to` derives a process number for each peer.
     process: RandomState,
     /// Why the node halted, if it did.
     pub(crate) halted: OnceLock<String>,
@@ -116,7 +116,7 @@ pub(crate) struct NodeContextParts<S: Runtime> {
     pub(crate) mailbox: Sender<DriverEvent>,
     pub(crate) inbox: Inbox,
     pub(crate) event_bus: EventBus,
-    /// Where the node is, for its requests.
+    /// The node's zone and the datacenters, for routing its requests.
     pub(crate) viewpoint: Viewpoint,
     pub(crate) routing_seed: u64,
     pub(crate) services: Arc<Services>,
@@ -125,7 +125,7 @@ pub(crate) struct NodeContextParts<S: Runtime> {
 }
 
 impl<S: Runtime> NodeContext<S> {
-    /// A context, and a channel that closes when its tasks are over.
+    /// Returns a context, and a channel that closes when its tasks have ended.
     pub(crate) fn new(parts: NodeContextParts<S>) -> (Arc<NodeContext<S>>, Receiver<Infallible>) {
         let (tasks, finished) = Tasks::new(parts.runtime.clone());
         let runtime = parts.runtime.clone();
@@ -173,7 +173,7 @@ impl<S: Runtime> NodeContext<S> {
         (Arc::new(context), finished)
     }
 
-    /// What this process says of itself on each connection from now on.
+    /// Sets the hello that this process sends on each connection from now on.
     pub(crate) fn introduce(&self, boot: u64, address: SocketAddr) {
         let _only_once = self.hello.set(Hello {
             versions: VersionRange::OURS,
@@ -188,11 +188,10 @@ impl<S: Runtime> NodeContext<S> {
         });
     }
 
-    /// What this process says of itself on a connection with `peer` that is made now; `None` before
-    /// the node has started.
+    /// Returns the hello for a new connection with `peer`; `None` before the node has started.
     ///
-    /// Each peer knows the process by another number. Otherwise an attacker with a copy of this
-    /// node's key and any other certificate could ask this node for the number, and pass for it
+    /// Each peer gets a different process number. Otherwise an attacker with a copy of this
+    /// node's key and any other certificate could ask this node for the number, and impersonate it
     /// elsewhere.
     pub(crate) fn hello_to(&self, peer: &Holder) -> Option<Hello> {
         let mut hello = self.hello.get()?.clone();
@@ -219,8 +218,8 @@ impl<S: Runtime> NodeContext<S> {
         problems
     }
 
-    /// Those of them that take this node out of a load balancer. The claim of a single peer does
-    /// not, while a leader talks to this node.
+    /// The host problems that take this node out of a load balancer. A single peer's claim of a
+    /// later generation counts only while this node has no quorum.
     pub(crate) fn state_failures(&self) -> Vec<String> {
         let now = self.runtime.now();
         let is_alone = || self.published.view().is_none_or(|it| !it.status.has_quorum);
@@ -250,7 +249,7 @@ impl<S: Runtime> NodeContext<S> {
         self.directory.peer(node, make)
     }
 
-    /// An operator or a client that has just connected.
+    /// Creates the peer for an operator or a client that has just connected.
     pub(crate) fn external_peer(&self, holder: Holder) -> Arc<Peer> {
         let forbidden = self.access.authorize(&holder, Operation::Send).err();
         let (clock, usage) = (self.clock.clone(), self.inbox.usage(holder.clone()));
@@ -265,7 +264,7 @@ impl<S: Runtime> NodeContext<S> {
         )
     }
 
-    /// A peer is refused, or has refused this node: reports it, unless there is a burst of them.
+    /// Reports that a peer was refused or has refused this node. The reports are rate-limited.
     pub(crate) fn refuse(&self, address: SocketAddr, reason: PeerRefusal) {
         let now = self.runtime.now();
         let repeats = self.refusals.add(now, address.ip(), &reason);
@@ -283,7 +282,7 @@ impl<S: Runtime> NodeContext<S> {
         self.event_bus.publish(now, event);
     }
 
-    /// Gives the node a command, and waits for the answer; `None` when the node is over.
+    /// Sends the node a command, and waits for the answer; `None` if the node has stopped.
     pub(crate) async fn command(&self, command: Command) -> Option<Result<Answer, Refusal>> {
         let (answer, answered) = async_channel::bounded(1);
         let driver_event = DriverEvent::Command { command, answer };
@@ -296,7 +295,7 @@ impl<S: Runtime> NodeContext<S> {
         Some(self.published.view()?.live_member(node)?.address)
     }
 
-    /// Makes all tasks end, with a goodbye where there is time for it; no further ones start.
+    /// Ends all tasks, and closes connections gracefully if time allows. No new task starts.
     pub(crate) fn stop(&self) {
         self.tasks.stop();
         self.registry.close();
@@ -319,7 +318,7 @@ impl<S: Runtime> NodeContext<S> {
         });
     }
 
-    /// Ends all tasks; nothing that is queued leaves.
+    /// Ends all tasks and cuts the connections, so no queued data is sent.
     pub(crate) fn halt(&self) {
         self.tasks.stop();
         self.registry.cut();
@@ -335,8 +334,9 @@ impl<S: Runtime> NodeContext<S> {
         self.inbox.close();
     }
 
-    /// Waits until the view shows the effect of the entry `index`, or the node stops or leaves. One
-    /// that is cut off does not get the entry, so this waits at most `control.proposal_timeout`.
+    /// Waits until the view shows the effect of the entry `index`, or the node stops or leaves. A
+    /// node that is cut off does not get the entry, so this waits at most
+    /// `control.proposal_timeout`.
     pub(crate) async fn until_applied(&self, index: LogIndex) {
         let applied = self.tasks.until_stopped(self.published.applied(index));
         let _late = self.runtime.within(self.proposal_timeout, applied).await;

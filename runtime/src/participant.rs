@@ -1,4 +1,4 @@
-//! What a host does to take part in transactions.
+//! [`Participant`], which a host implements to take part in transactions.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;

@@ -24,7 +24,7 @@ pub enum PeerRefusal {
     /// Its certificate is not valid at this time.
     #[error("its certificate is not valid now: {0}")]
     NotValidNow(String),
-    /// Its certificate does not say who it is.
+    /// Its certificate does not identify its holder.
     #[error("its certificate does not say who it is: {0}")]
     NoName(NameProblem),
     /// It belongs to another cluster.
@@ -36,23 +36,23 @@ pub enum PeerRefusal {
         theirs: ClusterId,
     },
     /// It is not on the list of accepted holders.
-    #[error("{holder} is not on the list of those who are let in (identity.allow_only)")]
+    #[error("{holder} is not on the allow list (identity.allow_only)")]
     NotAllowed {
-        /// Who it is.
+        /// The holder of the peer's certificate.
         holder: Holder,
     },
-    /// It may not do what it tried.
+    /// It lacks the right for the operation that it tried.
     #[error(
         "{holder} does not have the right `{right}`, to {}{}",
         right.rule().allows,
         by(*withheld_by)
     )]
     Forbidden {
-        /// Who it is.
+        /// The holder of the peer's certificate.
         holder: Holder,
-        /// The right that it takes.
+        /// The right that the operation requires.
         right: Right,
-        /// What took the right away, if the table of rights gives it.
+        /// The configuration key, or the host, that withholds a right that the table grants.
         withheld_by: Option<&'static str>,
     },
     /// A member without a vote proposed a command that only voters may propose. Its connection
@@ -65,28 +65,26 @@ pub enum PeerRefusal {
     /// Its certificate is revoked.
     #[error("the certificate of {holder} with serial number {serial} is revoked (identity.revoke)")]
     Revoked {
-        /// Who it is.
+        /// The holder of the peer's certificate.
         holder: Holder,
-        /// In hex.
+        /// The certificate's serial number, in hex.
         serial: String,
     },
-    /// It is another node than the one that was dialled, or than its certificate says.
+    /// Its node id differs from the id that was dialled, or from the id in its certificate.
     #[error("expected {expected}, found {found}. Reissue the certificate or fix the id")]
     WrongNode {
-        /// Whom we expected.
+        /// The expected node id.
         expected: NodeId,
-        /// Who it is.
+        /// The node id that the peer presented.
         found: NodeId,
     },
     /// It has our own id: this node reached itself, or two processes use one certificate.
-    #[error(
-        "it is {node}, which is this node: a seed that is ourselves, or a certificate used twice"
-    )]
+    #[error("it is {node}, which is this node: a seed points here, or a certificate is used twice")]
     OurOwnId {
         /// The id of this node.
         node: NodeId,
     },
-    /// The logs of the two come from separate bootstraps under one cluster name.
+    /// The logs of the two nodes come from separate bootstraps under one cluster name.
     #[error("{}", CloseReason::WrongBootstrap { ours: *ours, theirs: *theirs })]
     WrongBootstrap {
         /// The bootstrap that began this node's log.
@@ -94,7 +92,7 @@ pub enum PeerRefusal {
         /// The bootstrap that began the peer's log.
         theirs: BootstrapId,
     },
-    /// The cluster was recovered, and one of the two still has a log from before.
+    /// The cluster was recovered, and one of the two nodes still has a log from before.
     #[error("{}", CloseReason::WrongGeneration { ours: *ours, theirs: *theirs })]
     WrongGeneration {
         /// The generation of this node's log.
@@ -105,7 +103,7 @@ pub enum PeerRefusal {
     /// It refused our certificate, or our handshake.
     #[error("it refused us: {alert}")]
     RefusedUs {
-        /// Its alert.
+        /// The TLS alert that the peer sent.
         alert: String,
     },
     /// It does not support TLS 1.3 as we use it.
@@ -114,13 +112,13 @@ pub enum PeerRefusal {
     /// The TLS handshake took too long.
     #[error("no TLS handshake within {0:?}")]
     NoHandshake(Duration),
-    /// It did not introduce itself in time.
+    /// It did not send its hello in time.
     #[error("no hello in time")]
     NoHello,
-    /// Too many connections have not shown who they are yet.
+    /// Too many connections are not authenticated yet.
     #[error("{0} connections are waiting to be authenticated already (transport.handshakes_max)")]
     TooMany(usize),
-    /// Too many connections of its address have not shown who they are yet.
+    /// Too many connections from its address are not authenticated yet.
     #[error(
         "{0} connections of its address are waiting to be authenticated already \
          (transport.handshakes_per_address_max)"
@@ -140,7 +138,7 @@ pub enum PeerRefusal {
 }
 
 impl PeerRefusal {
-    /// An operator or a client behaves as a member would.
+    /// The refusal for an operator or a client that acts as a member.
     pub(crate) fn not_joining(holder: Holder) -> PeerRefusal {
         PeerRefusal::Forbidden {
             holder,

@@ -1,10 +1,10 @@
-//! Files for their owner alone: keys, and what holds the data of hosts.
+//! Files that only their owner may access: keys, and files with the host's data.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io;
 use std::path::Path;
 
-/// Creates a directory that only its owner can enter, and those above it that are missing.
+/// Creates a directory that only its owner can enter, and any missing parents.
 pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
     let mut builder = DirBuilder::new();
     builder.recursive(true);
@@ -13,7 +13,7 @@ pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
     builder.create(directory)
 }
 
-/// Options with which a new file belongs to its owner alone.
+/// Options that create a file that only its owner can read and write.
 pub(crate) fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
     #[cfg(unix)]

@@ -1,10 +1,10 @@
-//! What a node knew after its last round of steps. Any thread reads it, and the driver is not
-//! woken.
+//! A snapshot of the node's state after its last round of steps. Any thread can read it without
+//! waking the driver.
 //!
-//! The driver publishes a view before it performs what a round of steps asks for. So a caller
+//! The driver publishes a view before it performs the actions of a round of steps. So a caller
 //! with an event, or an answer of this node, finds its effect in the view. The leader's answer to a
-//! proposal may come earlier: calls such as `remove_node` then wait for the view. What rarely
-//! changes is shared with the view before.
+//! proposal may come earlier: calls such as `remove_node` then wait for the view. Parts that rarely
+//! change are shared with the previous view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -20,11 +20,12 @@ use quorate_core::node::{Quorum, Status, View};
 use quorate_core::time::Time;
 use quorate_core::transport::LogOrigin;
 
-/// The latest view, and who waits for the next.
+/// The latest view, and the events that announce its changes.
 #[derive(Default)]
 pub(crate) struct Published {
     view: RwLock<Option<Arc<PublishedView>>>,
-    /// Notified when the view says something new about roles, and when the node stops.
+    /// Notified when the roles, the role lease or the drain change, when the host gives up a role,
+    /// and when the node stops.
     pub(crate) roles_changed: Event,
     /// Notified when the view has a later applied entry, or the node has left.
     applied_changed: Event,
@@ -36,7 +37,7 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    /// What the node knew after its last round of steps; `None` before the first.
+    /// The view after the node's last round of steps; `None` before the first round.
     pub(crate) fn view(&self) -> Option<Arc<PublishedView>> {
         self.view
             .read()
@@ -106,7 +107,7 @@ impl Published {
     }
 }
 
-/// What a node knew after its last round of steps.
+/// A snapshot of the node's state after its last round of steps.
 #[derive(Clone, Debug)]
 pub(crate) struct PublishedView {
     /// When it was published, on the node's clock. The driver publishes at least every
@@ -128,11 +129,11 @@ pub(crate) struct PublishedView {
     /// The roles that the cluster keeps placed: those of the configuration, then those created at
     /// run time.
     pub(crate) role_specs: Arc<Vec<RoleSpec>>,
-    /// What the log says about expired roles, drains and the last rolling restart.
+    /// The expired roles, the drains and the last rolling restart, according to the log.
     pub(crate) placement: Arc<PlacementState>,
     /// Until when this node may act on the roles that it holds.
     pub(crate) role_lease_end: Option<Time>,
-    /// This node is to give its roles away.
+    /// This node must hand over its roles.
     pub(crate) is_draining: bool,
     /// The other voters reach a majority only through this node.
     pub(crate) is_only_bridge: bool,
@@ -144,12 +145,12 @@ pub(crate) struct PublishedView {
     pub(crate) pause: Option<LogIndex>,
     /// The rolling restart in which it is this node's turn.
     pub(crate) restart: Option<LogIndex>,
-    /// How well this node is linked with each peer.
+    /// The health of this node's link to each peer.
     pub(crate) links: Arc<Vec<LinkHealth>>,
-    /// How well the others are linked, as they say.
+    /// The health of the other nodes' links, as they report it.
     pub(crate) links_of_others: Arc<Vec<(NodeId, PublishedLink)>>,
     links_changes: u64,
-    /// The node leaves the cluster.
+    /// The node is leaving the cluster.
     pub(crate) is_leaving: bool,
     pub(crate) has_left: bool,
     /// See [`View::wait_for_members`].
@@ -160,7 +161,7 @@ pub(crate) struct PublishedView {
 }
 
 impl PublishedView {
-    /// What a node knows now. `before` is the last view published.
+    /// Builds the current view of a node. `before` is the last view published.
     pub(crate) fn new(now: Time, node: &View<'_>, before: Option<&PublishedView>) -> PublishedView {
         let (status, changes) = (node.status(), node.membership().changes());
         let (health, roles) = (node.health(), node.control().state().roles());
@@ -240,8 +241,8 @@ impl PublishedView {
         }
     }
 
-    /// Describes that the cluster rejects this node, if it does. A node that a leader still talks
-    /// to is a member, whatever a single voter says: that one may lag behind, or lie.
+    /// Describes that the cluster rejects this node, if it does. A node that is still in contact
+    /// with a leader is a member even if a voter rejects it: that voter may lag behind, or lie.
     pub(crate) fn rejection(&self) -> Option<String> {
         (self.is_rejected && !self.status.has_quorum).then(|| {
             format!(
@@ -263,7 +264,7 @@ impl PublishedView {
         Some(&self.members[at.ok()?]).filter(|it| it.state.is_live())
     }
 
-    /// Whether this very boot is a live member.
+    /// Whether exactly this boot of the node is a live member.
     pub(crate) fn is_live(&self, peer: Peer) -> bool {
         self.live_member(peer.node).map(Member::peer) == Some(peer)
     }
@@ -287,7 +288,7 @@ impl PublishedView {
         self.is_draining && self.role_spec(role).is_some_and(|spec| spec.exclusive)
     }
 
-    /// Whether `later` tells a holder of a role anything new.
+    /// Whether the roles, the role lease or the drain differ in `later`.
     pub(crate) fn has_other_roles(&self, later: &PublishedView) -> bool {
         let own = |it: &PublishedView| (it.role_lease_end, it.is_draining);
         !Arc::ptr_eq(&self.roles, &later.roles) || own(self) != own(later)
@@ -315,9 +316,8 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// What n1 knows at time zero of a cluster where these nodes vote and the members, from n1 on,
-    /// are in these states. `missing` is what the core finds missing for a quorum; if nothing is,
-    /// n2 leads.
+    /// The view of n1 at time zero. `states` are those of the members, from n1 on. `missing` lists
+    /// the shortfalls of the quorum; if it is empty, n2 leads.
     pub(crate) fn view(voters: &[u64], states: &[State], missing: &[Shortfall]) -> PublishedView {
         let has_leader = missing.is_empty();
         // Only the core makes a status, so this one is that of a new node.

@@ -1,8 +1,8 @@
 //! The flight recorder: each boot of a node in a recording file of its own, to be replayed offline.
 //!
 //! The driver writes each event and a fingerprint of the node's resulting actions into a buffer;
-//! once a round the buffer goes to a task that writes what has gathered to the file, every 20 ms
-//! or, while 1 MiB waits, without a pause.
+//! once per round it passes the buffer to a task. That task writes to the file every 20 ms, or
+//! without a pause while at least 1 MiB is queued.
 //!
 //! * I1: a recorder never slows or stops its node. If it falls behind or reaches a limit, the
 //!   recording ends there, with the reason in the file and a warning in the log.
@@ -35,7 +35,7 @@ use crate::runtime::Runtime;
 /// The directory of recordings inside the home directory, unless another is named.
 pub const RECORDINGS_DIRECTORY: &str = "recordings";
 
-/// Bytes that may wait for the recorder's disk; more, and the recording ends.
+/// The maximum bytes queued for the recorder's disk. Beyond that, the recording ends.
 const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes written at once.
 const WRITE_BYTES: usize = 1024 * 1024;
@@ -244,12 +244,12 @@ impl ActiveRecording {
     }
 
     fn send(&self, bytes: Vec<u8>, next: u64, end: Option<End>) -> bool {
-        // A closed queue means that the task gave up, and has said why.
+        // A closed queue means that the task gave up, and has logged the reason.
         self.queue.try_send(Batch { bytes, next, end }).is_ok()
     }
 }
 
-/// What a recording begins with.
+/// The settings and the initial state of a new recording.
 struct Opening {
     recording: Recording,
     start: Start,

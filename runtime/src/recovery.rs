@@ -1,5 +1,5 @@
-//! The log of a stopped node after a majority of the voters is lost for good: what it holds, and
-//! how it becomes the beginning of another generation of the cluster. `docs/recovery.md` is the
+//! Disaster recovery after a majority of the voters is permanently lost: examines the log of a
+//! stopped node, and starts a new generation of the cluster from it. `docs/recovery.md` is the
 //! runbook.
 
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -32,7 +32,7 @@ pub struct Survivor {
     /// The voters as of that entry.
     pub voters: Voters,
     /// Whether the node is configured as a witness. The log does not record that. Of two survivors
-    /// with equal [`progress`](Self::progress), recover the one that is no witness.
+    /// with equal [`progress`](Self::progress), recover the one that is not a witness.
     pub is_witness: bool,
 }
 
@@ -72,9 +72,10 @@ impl Survivor {
     }
 }
 
-/// A later number than any epoch before, lost ones included. An epoch is a generation plus a log
-/// index, and a cluster writes less than an entry a microsecond, so the time is such a number.
-/// Where the clock is behind the last generation, it goes further than any log.
+/// Returns a number above every earlier epoch, including lost ones. An epoch is a generation plus a
+/// log index, and a cluster writes less than one entry per microsecond, so the Unix time in
+/// microseconds qualifies. If the clock is behind the last generation, this adds 2^40, which
+/// exceeds the length of any log.
 fn next_generation(last: Generation, now: SystemTime) -> Generation {
     let since = now.duration_since(UNIX_EPOCH);
     let micros = since.map_or(0, |it| u64::try_from(it.as_micros()).unwrap_or(0));
@@ -94,7 +95,7 @@ pub(crate) async fn examine(
     Survivor::of(name, &loaded, log, is_witness)
 }
 
-/// Makes a node the only voter of another generation, with everything that its log holds.
+/// Makes a node the only voter of a new generation, with everything that its log holds.
 pub(crate) async fn recover(
     log: &mut dyn Disk,
     name: &Name,

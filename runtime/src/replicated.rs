@@ -1,4 +1,4 @@
-//! The host's own replicated state: what [`ClusterNetworkManager::replicated`] gives.
+//! The host's own replicated state, as returned by [`ClusterNetworkManager::replicated`].
 //!
 //! The log orders the commands (`quorate_core::control`), a task per state applies them (`task`) to
 //! a replica (`quorate_core::replicated`).
@@ -98,7 +98,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         M: StateMachine + Default + Serialize + DeserializeOwned,
     {
         let begin = M::default();
-        // Most types without an encoding are noticed here and not by their first snapshot.
+        // Detect most types that cannot be encoded here, rather than at their first snapshot.
         let written = write_readable(&begin, &mut Vec::new());
         written.map_err(|reason| Error::NotEncodable { reason })?;
         let storage = Storage {
@@ -333,10 +333,10 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         work: impl Future<Output = Result<T, Error>> + Send,
     ) -> Result<T, Error> {
         let context = self.manager.context()?;
-        // A node that is cut off may never apply what a leader said is decided.
+        // A node that is cut off may never apply an entry that the leader reported as committed.
         let timeout = self.timeout.unwrap_or(context.proposal_timeout);
         let done = match timeout > context.proposal_timeout {
-            // Nor does one that has left. Other calls do not pay for this second timer.
+            // A node that has left never applies it either. Shorter calls skip this second timer.
             true => {
                 let work = Box::pin(or(work, self.manager.given_up()));
                 context.runtime.within(timeout, work).await

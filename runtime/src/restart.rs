@@ -1,4 +1,4 @@
-//! How a node restarts when a rolling restart says that it is its turn.
+//! Restarts a node when its turn comes in a rolling restart.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -19,11 +19,11 @@ use crate::runtime::Runtime;
 /// supervisors that restart only failed processes restart this one, too.
 pub const RESTART_EXIT_CODE: i32 = 75;
 
-/// How long requests that the host has taken may take to be answered before a restart. Sessions
-/// have as long as the plan gives this node.
+/// How long the host may take to answer its pending requests before a restart. Only the plan's
+/// timeout limits the handover of sessions.
 const DRAIN: Duration = Duration::from_secs(30);
-/// How long requests are refused before the node stops. By then everybody knows that it drains;
-/// what was on its way here goes to another node.
+/// How long requests are refused before the node stops. By then all nodes know that it is draining,
+/// and requests that were in flight go to another node.
 const REFUSE: Duration = Duration::from_millis(200);
 
 /// How a node restarts during a rolling restart.
@@ -168,12 +168,12 @@ fn exec() {
         return;
     };
     let mut command = std::process::Command::new(program);
-    // An upgrade may have deleted it.
+    // An upgrade may have deleted the directory.
     if directory.is_dir() {
         command.current_dir(directory);
     }
     let error = command.args(std::env::args_os().skip(1)).exec();
-    tracing::error!(%error, "the program cannot be run anew; the process exits");
+    tracing::error!(%error, "cannot execute the program again; the process exits");
 }
 
 #[cfg(not(unix))]

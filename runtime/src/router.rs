@@ -1,10 +1,10 @@
 //! The routing table, shared by all threads of this process.
 //!
-//! Each thread keeps the table that it used last, and takes another one only when the number of
-//! published tables has moved: a choice takes no lock and allocates nothing. Each thread also has a
-//! stripe with a counter of its own, so that threads do not wait for each other's caches.
+//! Each thread keeps the table that it used last, and fetches a new one only when the count of
+//! published tables has changed: a choice takes no lock and allocates nothing. Each thread also has
+//! a stripe with a counter of its own, so that threads do not wait for each other's caches.
 //!
-//! Requests of different kinds take turns of their own. Otherwise a thread that alternates between
+//! Each kind of request has its own turn counter. Otherwise a thread that alternates between
 //! writes and reads of a table would have every second turn for its reads, and ask the same one of
 //! two replicas each time.
 
@@ -162,7 +162,7 @@ pub(crate) struct Router {
 
 struct Table {
     routes: Arc<Routes<Clock>>,
-    /// This node's own choice.
+    /// This node's override of the cluster's strategy.
     strategy: Option<Strategy>,
 }
 
@@ -220,7 +220,7 @@ metrics! {
     }
 }
 
-/// What a thread remembers of the router it asked last.
+/// A thread's cache of the router that it used last.
 struct Cached {
     router: u64,
     published: u64,
@@ -251,7 +251,7 @@ thread_local! {
 static ROUTERS: AtomicU64 = AtomicU64::new(0);
 
 impl Router {
-    /// A router that knows nobody yet. Its candidates follow from `seed`.
+    /// A router without any nodes yet. `seed` determines the order of its candidates.
     pub(crate) fn new(clock: Clock, viewpoint: Viewpoint, seed: u64) -> Router {
         let routes = Arc::new(Routes::new(viewpoint, clock()));
         let stripes: [Stripe; STRIPES] = std::array::from_fn(|stripe| Stripe {
@@ -299,14 +299,14 @@ impl Router {
         self.published.fetch_add(1, Ordering::Release);
     }
 
-    /// Lets nodes take turns by how fast they have been lately; once a second is enough.
+    /// Reweights the nodes' turns by their recent latency, at most once a second.
     pub(crate) fn refresh(&self, now: Time) {
         let before = Time(self.refreshed.load(Ordering::Relaxed));
         if now.since(before) >= REFRESH {
             self.refreshed.store(now.as_nanos(), Ordering::Relaxed);
             // Otherwise a node with few requests would keep an empty budget for days.
             self.add_retries(10);
-            // Its window must move on even if nobody reads the metrics.
+            // Its window must move on even if the metrics are never read.
             self.imbalance();
             let mut table = lock(&self.table);
             let snapshot = Arc::clone(table.routes.snapshot());
@@ -529,8 +529,8 @@ mod tests {
         Peer { node, boot: 1 }
     }
 
-    /// Nodes 1 to `nodes` have `orders` and `customers`, which node 1 owns. Each look at the clock
-    /// takes a millisecond.
+    /// Nodes 1 to `nodes` have `orders` and `customers`, which node 1 owns. Each read of the clock
+    /// advances it by a millisecond.
     fn router(nodes: u64) -> Router {
         let role = RoleName::new("primary").expect("a name");
         let tables = ["orders", "customers"].map(|it| (it.to_owned(), Some(role.clone())));
@@ -553,11 +553,11 @@ mod tests {
 
     fn pick(router: &Router, request: &Request) -> RoutedTarget {
         let picked = router.pick(request, None, &mut Vec::new());
-        picked.expect("somebody may do it")
+        picked.expect("an eligible node")
     }
 
     #[test]
-    fn reads_of_a_loop_reach_every_replica_whatever_stands_between_them() {
+    fn reads_reach_every_replica_when_interleaved_with_other_requests() {
         let router = router(3);
         let reads = Request::read("orders");
         for between in [Request::write("orders"), Request::read("customers")] {

@@ -2,8 +2,8 @@
 //! (`service_task`).
 //!
 //! They exchange their own frames with the same services on other nodes, which the hosts do not
-//! see, and propose commands to the control log as a host does. Both repeat what is not answered,
-//! so a message that finds no connection or no room is dropped here.
+//! see, and propose commands to the control log as a host does. Both retransmit unanswered
+//! messages, so a message that finds no connection or no room is dropped here.
 //!
 //! Only admitted members can send these frames.
 
@@ -32,13 +32,13 @@ pub(crate) const PROBE: u8 = 3;
 const RECEIVED_MAX: usize = 16 * 1024;
 /// The maximum bytes of waiting messages from one node.
 const RECEIVED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// What the shortest message counts as, so that one node takes at most half of the places.
+/// The minimum cost of a message in bytes, so that one node fills at most half of the queue.
 const COST_MIN: usize = 2 * RECEIVED_BYTES_MAX / RECEIVED_MAX;
 
 /// A transaction that takes longer at the host degrades the health of its node.
 const UNFINISHED_MAX: Duration = Duration::from_secs(30);
 
-/// What the task receives.
+/// An event for the service task.
 pub(crate) enum ServiceEvent {
     /// A message of another node.
     Received { from: NodeId, body: Payload },
@@ -59,12 +59,12 @@ pub(crate) enum ServiceEvent {
         request: sessions::Request,
         answer: Sender<sessions::Answer>,
     },
-    /// The host waits no longer for the answer to the `Ask` of this number.
+    /// The host has stopped waiting for the answer to the `Ask` with this number.
     Abandoned { number: u64 },
 }
 
 /// The state machines. The task locks one for each step. A summary scans all buckets or all
-/// transactions, which takes much longer than a step, so it is made only when somebody asks.
+/// transactions, which takes much longer than a step, so it is computed only on request.
 struct ServiceMachines {
     transactions: Mutex<Transactions>,
     sessions: Mutex<Sessions>,
@@ -95,7 +95,7 @@ pub(crate) struct TransactionStatus {
     pub(crate) in_doubt_since: Option<Time>,
     /// When the host got the oldest transaction that it has not finished.
     pub(crate) unfinished_since: Option<Time>,
-    /// Since when the host's oldest call of `in_doubt` or `prepare` runs.
+    /// When the oldest running call of the host's `in_doubt` or `prepare` began.
     pub(crate) preparing_since: Option<Time>,
 }
 
@@ -116,10 +116,10 @@ impl TransactionStatus {
     }
 }
 
-/// How others reach the task.
+/// The handle through which other tasks reach the service task.
 pub(crate) struct Services {
     received: Sender<ServiceEvent>,
-    /// Bytes that wait there, by their senders.
+    /// The bytes queued in `received`, for each sender.
     received_bytes: Mutex<BTreeMap<NodeId, usize>>,
     /// Events from this process, which are never dropped.
     own: Sender<ServiceEvent>,
@@ -133,13 +133,13 @@ pub(crate) struct Services {
 struct Inbox {
     received: Receiver<ServiceEvent>,
     own: Receiver<ServiceEvent>,
-    /// It ends with the task: it may hold a handle, and would then keep itself alive.
+    /// Dropped with the task: the participant may hold a handle, which would form a cycle.
     participant: Option<Arc<dyn AnyParticipant>>,
 }
 
 impl Inbox {
     /// Takes the events that wait. The two queues take turns, so that a flood of calls does not
-    /// keep out the answers to them.
+    /// starve the answers to them.
     fn waiting(&self) -> impl Iterator<Item = ServiceEvent> {
         let mut queues = [&self.received, &self.own];
         std::iter::from_fn(move || {
@@ -155,7 +155,7 @@ impl Inbox {
 
 impl Services {
     pub(crate) fn new(participant: Option<Arc<dyn AnyParticipant>>) -> Services {
-        // `receive` bounds it. A bounded channel would allocate all places, for each client, too.
+        // `receive` bounds it. A bounded channel would allocate all slots, even in each client.
         let (received, receiver) = async_channel::unbounded();
         let (own, own_receiver) = async_channel::unbounded();
         let inbox = Inbox {
@@ -180,14 +180,14 @@ impl Services {
         }
     }
 
-    /// A message of another node; dropped when too many wait.
+    /// Queues a message from another node, or drops it if too many are queued.
     pub(crate) fn receive(&self, from: NodeId, body: Payload) {
         let waiting = self.received_bytes.lock();
         let mut waiting = waiting.unwrap_or_else(PoisonError::into_inner);
         let waiting = waiting.entry(from).or_default();
         let bytes = *waiting + body.len().max(COST_MIN);
         let event = ServiceEvent::Received { from, body };
-        // What is dropped is repeated by its sender.
+        // The sender retransmits a dropped message.
         let has_room = bytes <= RECEIVED_BYTES_MAX && self.received.len() < RECEIVED_MAX;
         if has_room && self.received.try_send(event).is_ok() {
             *waiting = bytes;
@@ -203,12 +203,12 @@ impl Services {
         }
     }
 
-    /// An event of this process. It is lost only when the node has stopped.
+    /// Queues an event from this process. It is lost only when the node has stopped.
     pub(crate) fn tell(&self, event: ServiceEvent) {
         let _stopped = self.try_tell(event);
     }
 
-    /// The same; false if the node has stopped.
+    /// Like `tell`, but returns false if the node has stopped.
     fn try_tell(&self, event: ServiceEvent) -> bool {
         self.own.try_send(event).is_ok()
     }

@@ -89,7 +89,7 @@ impl Part {
     }
 }
 
-/// What an entry takes beside its text.
+/// The memory that a cache entry needs in addition to its text.
 const ENTRY_BYTES: usize = 64;
 
 impl Analyser {

@@ -49,7 +49,7 @@ pub struct IncomingStream {
     peer: Arc<Peer>,
     id: StreamId,
     pieces: Pin<Box<Receiver<Chunk>>>,
-    /// The piece that is being read by bytes, and what it costs until it is read.
+    /// The piece that `AsyncRead` is reading. `charge` holds its cost until it is fully read.
     unread: Cursor<Payload>,
     charge: Option<Charge>,
     progress: Progress,
@@ -245,7 +245,7 @@ impl IncomingStream {
         StreamExt::next(self).await
     }
 
-    /// The next piece, which counts as read only once [`read_all`](Self::read_all) says so.
+    /// The next piece, which counts as read only after a call of [`read_all`](Self::read_all).
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Payload, StreamAborted>>> {
         if matches!(self.progress, Progress::Complete | Progress::Aborted) {
             return Poll::Ready(None);
@@ -273,7 +273,7 @@ impl IncomingStream {
         Poll::Ready((!is_complete).then_some(Err(aborted)))
     }
 
-    /// The host has read the last piece.
+    /// Returns the credit for the current piece, which the host has read completely.
     fn read_all(&mut self) {
         if let Some(charge) = self.charge.take() {
             self.peer.took_of_stream(self.id, charge.len());
@@ -322,7 +322,7 @@ impl AsyncRead for IncomingStream {
         while self.unread.fill_buf()?.is_empty() {
             match ready!(self.poll_chunk(cx)?) {
                 Some(piece) => self.unread = Cursor::new(piece),
-                // A reader that tries again must not take a part for the whole.
+                // A reader that retries must not mistake a truncated stream for a complete one.
                 None if self.progress == Progress::Aborted => {
                     return Poll::Ready(Err(StreamAborted { from: self.from }.into()));
                 }

@@ -20,12 +20,12 @@ pub(crate) struct Tasks<S> {
     runtime: S,
     is_stopping: AtomicBool,
     stopping: Event,
-    /// Each task holds a clone; when all are gone, the tasks are over.
+    /// Each task holds a clone; the channel closes when all tasks have ended.
     token: Mutex<Option<Sender<Infallible>>>,
 }
 
 impl<S: Runtime> Tasks<S> {
-    /// No tasks yet, and a channel that closes when all are over after [`Tasks::stop`].
+    /// Also returns a channel that closes when all tasks have ended after [`Tasks::stop`].
     pub(crate) fn new(runtime: S) -> (Tasks<S>, Receiver<Infallible>) {
         let (token, finished) = async_channel::bounded(1);
         let tasks = Tasks {

@@ -1,10 +1,10 @@
 //! TLS 1.3 without I/O: four calls over rustls' unbuffered API, and no socket.
 //!
-//! `handshake` and `open` take what the socket yielded, `seal` and `close` append what the socket
-//! should send. TLS's own messages (handshake, alerts, key updates) are appended to the same
-//! output, in the order in which they must be sent. Resumption and tickets are off: a resumed
-//! session would outlive the removal of its authority. Deliberately absent: TLS 1.2, early data, a
-//! process-wide crypto provider.
+//! `handshake` and `open` take bytes read from the socket; `seal` and `close` append bytes to write
+//! to it. TLS's own messages (handshake, alerts, key updates) are appended to the same output, in
+//! the order in which they must be sent. Resumption and tickets are off: a resumed session would
+//! outlive the removal of its authority. Deliberately absent: TLS 1.2, early data, a process-wide
+//! crypto provider.
 
 mod certificate;
 mod verify;
@@ -51,7 +51,7 @@ pub struct Settings {
     pub(crate) source: Option<Source>,
     /// The directory whose `quorate.toml` restricts the identity, even one that the host supplies.
     home: Option<Arc<Path>>,
-    /// What that file said when it was read.
+    /// The rules in that file when it was read.
     home_file: FileRules,
 }
 
@@ -106,8 +106,8 @@ pub fn os_entropy() -> [u8; 32] {
     filled.map_or_else(|_| hash_key_entropy(), |()| bytes)
 }
 
-/// Checks that key and certificate belong together and that the own authorities vouch for them, in
-/// both roles.
+/// Checks that key and certificate belong together and that the identity's own authorities accept
+/// them, as a client and as a server.
 pub(crate) fn check(identity: &Identity) -> Result<(), Error> {
     let verifier = PeerVerifier::new(identity, identity.admission.clone(), &provider())?;
     verifier.check_chain(&identity.chain)?;
@@ -170,8 +170,8 @@ impl Settings {
 
     /// Creates settings for a new identity, with the same provider and home directory.
     ///
-    /// Fails if a file whose restrictions are in force has no `[identity]` now. That is what a
-    /// full disk or an unfinished copy leaves, and it must not admit a revoked certificate.
+    /// Fails if a file whose restrictions are in force has no `[identity]` now. A full disk or an
+    /// unfinished copy can leave such a file, and it must not admit a revoked certificate.
     pub(crate) fn renewed(&self, identity: &Identity) -> Result<Settings, Error> {
         let renewed = Settings::restricted(identity, self.provider.clone(), self.home.clone())?;
         let is_lost = |old, new| (old, new) == (FileRules::Restricted, FileRules::Missing);
@@ -223,7 +223,7 @@ impl Settings {
     /// # Errors
     /// When the provider has no randomness.
     pub fn client(&self) -> Result<Session, Error> {
-        // The name is never sent nor compared: the verifier judges the node's own kind of name.
+        // The name is never sent nor compared: the verifier checks the Quorate name instead.
         let name = ServerName::try_from("peer.quorate")
             .map_err(|_| Error::General("the placeholder name is malformed".into()))?;
         let connection = UnbufferedClientConnection::new(self.client.clone(), name)?;
@@ -303,7 +303,7 @@ impl Session {
         self.write(&WriteOp::Close, out)
     }
 
-    /// The other end's certificates, its own first, once the handshake is over.
+    /// The other end's certificates, its own first, once the handshake is complete.
     #[must_use]
     pub fn peer_certificates(&self) -> &[CertificateDer<'static>] {
         let chain = match &self.side {
@@ -364,8 +364,8 @@ impl Session {
         Ok((taken, if is_over { Phase::PeerClosed } else { phase }))
     }
 
-    /// Fetches the alert that tells the peer why. Only as long as there is one: rustls must not see
-    /// the offending bytes again.
+    /// Ends the session and appends the alert for the peer. It calls rustls only while output is
+    /// pending, because rustls must not see the offending bytes again.
     fn fail(&mut self, error: &Error, unread: &mut [u8], out: &mut WriteBuffer) {
         self.end = Some(error.clone());
         let mut taken = 0;
@@ -466,7 +466,7 @@ fn advance<Data>(
         },
         // Early data is off, and a state of a later version cannot be acted on.
         ConnectionState::ReadEarlyData(_) | _ => {
-            StepResult::Failed(Error::General("a TLS state that was not asked for".into()))
+            StepResult::Failed(Error::General("unexpected TLS state".into()))
         }
     };
     (discard, step)
@@ -667,8 +667,8 @@ mod tests {
             self.session.seal(plain, &mut self.out)
         }
 
-        /// What it wants to send.
-        fn said(&mut self) -> Vec<u8> {
+        /// Takes the bytes that it wants to send.
+        fn take_output(&mut self) -> Vec<u8> {
             let bytes = self.out.bytes().to_vec();
             self.out.clear();
             bytes
@@ -693,8 +693,8 @@ mod tests {
         let mut to_client = Vec::new();
         loop {
             let here = feed(client, &to_client);
-            let there = feed(server, &client.said());
-            to_client = server.said();
+            let there = feed(server, &client.take_output());
+            to_client = server.take_output();
             let is_over = here.is_err() || there.is_err();
             if is_over || (here == Ok(Phase::Open) && there == Ok(Phase::Open)) {
                 return (here, there);
@@ -722,7 +722,7 @@ mod tests {
                 .collect();
             client.seal(&plain).expect("open");
             let mut heard = Vec::new();
-            for part in client.said().chunks(piece) {
+            for part in client.take_output().chunks(piece) {
                 let (some, phase) = server.open(part);
                 assert_eq!(phase, Ok(Phase::Open));
                 heard.extend(some);
@@ -750,16 +750,16 @@ mod tests {
     fn failed_session_sends_one_alert_and_rejects_further_calls() {
         let (mut client, mut server) = pair(usize::MAX);
         client.seal(b"hello").expect("open");
-        let mut wire = client.said();
+        let mut wire = client.take_output();
         let last = wire.len() - 1;
         wire[last] ^= 1;
         let (forged, failed) = server.open(&wire);
         assert_eq!((forged, failed), (vec![], Err(Error::DecryptError)));
-        let alert = server.said();
+        let alert = server.take_output();
         assert!(!alert.is_empty());
         assert!(server.seal(b"more").is_err());
         assert!(server.open(&wire).1.is_err());
-        assert!(server.session.close(&mut server.out).is_err() && server.said().is_empty());
+        assert!(server.session.close(&mut server.out).is_err() && server.take_output().is_empty());
         assert!(matches!(
             client.open(&alert),
             (_, Err(Error::AlertReceived(_)))
@@ -778,10 +778,10 @@ mod tests {
             let mut client = Party::new(settings(&issuer, "n1.test.quorate").client());
             let mut server = Party::new(hostile.server());
             client.shake(&[]).expect("in order");
-            server.shake(&client.said()).expect("in order");
-            assert_eq!(client.shake(&server.said()), Ok(Phase::Open));
-            assert_eq!(server.shake(&client.said()), Ok(Phase::Open));
-            let ticket = server.said();
+            server.shake(&client.take_output()).expect("in order");
+            assert_eq!(client.shake(&server.take_output()), Ok(Phase::Open));
+            assert_eq!(server.shake(&client.take_output()), Ok(Phase::Open));
+            let ticket = server.take_output();
             let (first, rest) = ticket.split_at(5 + usize::from(ticket[4]));
             assert!(!rest.is_empty(), "the ticket takes several records");
             let phase = match is_in_last_flight {
@@ -843,7 +843,7 @@ mod tests {
         client.seal(b"last words").expect("open");
         client.session.close(&mut client.out).expect("open");
         assert_eq!(
-            server.open(&client.said()),
+            server.open(&client.take_output()),
             (b"last words".to_vec(), Ok(Phase::PeerClosed))
         );
     }

@@ -15,7 +15,7 @@ use quorate_core::time::Time;
 
 /// Lines of one kind that may come at once, as they do when a large cluster starts.
 const BURST: u32 = 2000;
-/// Between two lines of one kind after that.
+/// The minimum time between two lines of one kind after a burst.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes notices to the log, and limits the kinds that a peer can cause at will.
@@ -34,7 +34,7 @@ struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// If a line may be written: how many were omitted before it.
+    /// If a line may be written now, returns how many were omitted before it.
     fn take(&mut self, now: Time) -> Option<u64> {
         if self.spent_until.since(now) >= INTERVAL * BURST {
             self.omitted += 1;
@@ -113,7 +113,7 @@ fn line(node: NodeId, notice: &Notice) {
             node: incompatible,
             incompatible: why,
         } => {
-            tracing::warn!(%node, %incompatible, %why, "not let in");
+            tracing::warn!(%node, %incompatible, %why, "incompatible node rejected");
         }
         Notice::Link(link) => {
             let (peer, state, quality) = (link.node, link.state, link.quality);

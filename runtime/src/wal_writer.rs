@@ -12,7 +12,7 @@ use crate::disk::{Disk, Pending};
 use crate::mailbox::DriverEvent;
 use crate::runtime::Runtime;
 
-/// A stalled batch is reported again after each of these.
+/// A stalled batch is reported again at this interval.
 const STALL_AGAIN: Duration = Duration::from_secs(2);
 /// Bytes written at once; more wait for the next sync.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -56,7 +56,7 @@ pub(crate) async fn write<S: Runtime>(
             limit = STALL_AGAIN;
         };
         drop(work);
-        // A driver that is gone still wants what it queued to be written.
+        // Queued batches are still written after the driver has ended.
         match result {
             Ok(()) => {
                 let _driver_gone = mailbox.send(DriverEvent::Persisted(batch.last)).await;
@@ -78,7 +78,7 @@ fn stall_limit(bytes: usize) -> Duration {
         .saturating_mul(u32::try_from(bytes / BATCH_BYTES_MAX).map_or(u32::MAX, |it| it + 1))
 }
 
-/// One write after the other, each durable before the next is begun.
+/// Performs the writes in order. Each is durable before the next begins.
 fn perform(disk: &mut dyn Disk, writes: Vec<Write>) -> Pending<'_, ()> {
     Box::pin(async move {
         for mut write in writes {

@@ -35,15 +35,15 @@ pub enum Goal {
 /// One figure.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
-    /// What was run.
+    /// The name of the benchmark case.
     pub case: &'static str,
-    /// What was measured.
+    /// The name of the measured quantity.
     pub figure: String,
     /// The measured value.
     pub value: f64,
     /// The unit of the value.
     pub unit: &'static str,
-    /// What must be reached, if anything.
+    /// The goal for the value, if there is one.
     pub goal: Option<Goal>,
 }
 
@@ -80,7 +80,7 @@ pub struct Outcome {
     case: &'static str,
     /// The figures.
     pub rows: Vec<Row>,
-    /// What went wrong: a benchmark of a broken cluster measures nothing.
+    /// Failures during the runs, which make the figures meaningless.
     pub problems: Vec<String>,
 }
 
@@ -161,7 +161,7 @@ pub fn chaos(threads: usize, count: usize) -> Outcome {
     outcome
 }
 
-/// What one step of one node costs, on one thread.
+/// Measures the cost of one step of a node, on one thread.
 #[must_use]
 pub fn step_cost(count: usize) -> Outcome {
     let (reports, times): (Vec<_>, Vec<_>) = chaos_plans(count).iter().map(des::time).unzip();

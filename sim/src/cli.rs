@@ -1,4 +1,4 @@
-//! The command line. Exit codes: 0 all is well, 1 a violation or an unmet expectation, 2 wrong
+//! The command line. Exit codes: 0 success, 1 a violation or an unmet expectation, 2 wrong
 //! usage, 3 two runs of one plan differed.
 
 mod bench;
@@ -23,7 +23,7 @@ const VIOLATED: u8 = 1;
 const USAGE: u8 = 2;
 const NONDETERMINISTIC: u8 = 3;
 
-/// Runs the shipping state machines in a simulation full of faults.
+/// Runs Quorate's production state machines in a deterministic simulation with injected faults.
 #[derive(Parser, Debug)]
 #[command(name = "sim", version)]
 struct Cli {
@@ -36,15 +36,15 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum CliCommand {
-    /// Show the scenarios and the mutants.
+    /// List the built-in scenarios and the mutants.
     List,
-    /// Run one scenario, or a plan file, and print what happens.
+    /// Run a scenario or a plan file, and print its timeline.
     Run(run::Args),
     /// Run many seeds; write the plans that fail to `failures/`.
     Soak(soak::Args),
     /// Run seeds in two processes and compare their traces.
     Check(soak::Check),
-    /// Find a small plan that fails the same checker or expectation as this one.
+    /// Reduce a failing plan to a small one that fails the same checker or expectation.
     Shrink(debugging::Shrink),
     /// Replay a plan file, or recordings of real nodes: print the events, or step through them.
     Replay(replay::Args),
@@ -58,12 +58,12 @@ enum CliCommand {
     View(view::Args),
 }
 
-/// What carries a plan out.
+/// The engine that runs a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Engine {
-    /// The event loop of this program.
+    /// The discrete-event simulator in this program.
     Des,
-    /// The shipped tasks and TLS on a simulated runtime: another program, `cargo madsim`.
+    /// The production tasks and TLS on a simulated runtime. A separate program: `cargo madsim`.
     Madsim,
 }
 
@@ -167,8 +167,8 @@ fn summary(plan: &Plan, report: &Report) -> String {
     format!("{text}\ntrace {trace}\nfingerprint {fingerprint}")
 }
 
-/// Rejects a mutant that is not in this build: a build without mutants must not pass for one that
-/// caught them.
+/// Rejects a mutant that is not in this build: otherwise the run would silently test the
+/// unmodified code.
 fn check_mutant(name: Option<&str>) -> Result<(), String> {
     let Some(name) = name.filter(|name| !mutant_names().contains(name)) else {
         return Ok(());

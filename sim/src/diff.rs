@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The columns are separated by tabs. A row's hashes cover its event and its actions completely;
-//! its words are for the reader and are not compared.
+//! its words are for the reader. Only an event that is not a step is hashed by its words.
 
 use std::fmt::Write;
 
@@ -31,7 +31,7 @@ pub struct Row {
     pub node: u64,
     /// The number of the row that caused it.
     pub cause: Option<usize>,
-    /// The hash of what happened.
+    /// The hash of the event.
     pub event: u64,
     /// The hash of the node's actions.
     pub actions: u64,
@@ -43,12 +43,12 @@ pub struct Row {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// The same event of the same node at the same time, answered differently: the code or a node's
+    /// The same event at the same node and time produced different actions: the code or the node's
     /// own randomness differs.
     Answer,
-    /// Another event, node or time: the simulation differs.
+    /// The event, the node or the time differs, so the simulation around the nodes differs.
     Event,
-    /// One run ended, the other went on.
+    /// One run ended while the other continued.
     End,
 }
 
@@ -109,7 +109,7 @@ pub fn to_text(rows: &[Row]) -> String {
 /// A line is malformed; the message gives its number.
 pub fn from_text(text: &str) -> Result<Vec<Row>, String> {
     let parse = |(number, line)| {
-        parse_row(number, line).ok_or_else(|| format!("line {} is no line of a trace", number + 1))
+        parse_row(number, line).ok_or_else(|| format!("line {} is not a trace row", number + 1))
     };
     text.lines().enumerate().map(parse).collect()
 }
@@ -173,9 +173,9 @@ pub fn describe(difference: &Difference) -> Vec<String> {
         lines.push(format!("  {name} {text}"));
     }
     lines.push(match difference.kind {
-        Kind::Answer => "the same event was answered differently".to_string(),
-        Kind::Event => format!("another event: {}", columns(&difference.rows)),
-        Kind::End => "one run ended, the other went on".to_string(),
+        Kind::Answer => "the same event produced different actions".to_string(),
+        Kind::Event => format!("the events differ: {}", columns(&difference.rows)),
+        Kind::End => "one run ended while the other continued".to_string(),
     });
     for (name, chain) in ["a", "b"].iter().zip(&difference.causes) {
         for (number, row) in chain {
@@ -195,10 +195,10 @@ fn columns(rows: &[Option<Row>; 2]) -> String {
         differ.push(format!("at {} ns and at {} ns", one.at_ns, two.at_ns));
     }
     if one.node != two.node {
-        differ.push("of different nodes".to_string());
+        differ.push("on different nodes".to_string());
     }
     if one.event != two.event {
-        differ.push("of different content".to_string());
+        differ.push("with different content".to_string());
     }
     differ.join(", ")
 }
@@ -253,7 +253,7 @@ mod tests {
         let told = describe(&compare(&one, &two).unwrap());
         assert!(
             told.iter()
-                .any(|line| line.starts_with("another event: at ")),
+                .any(|line| line.starts_with("the events differ: at ")),
             "{told:?}"
         );
         assert!(compare(&one, &run(2)).is_some());

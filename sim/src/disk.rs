@@ -18,9 +18,9 @@ pub struct Disk {
     unsynced: Vec<Write>,
     writer: Writer,
     written: Lsn,
-    /// How many writes are under way in one sync, and their last record.
+    /// The number of writes that the running sync covers, and their last record.
     syncing: Option<(usize, Lsn)>,
-    /// What the last crash lost of what was written.
+    /// The writes that the last crash lost.
     lost: Vec<Write>,
     /// The last crash lost one sector of a write, and kept the bytes after it.
     has_hole: bool,
@@ -50,7 +50,7 @@ impl Disk {
             return false;
         }
         self.syncing = Some((self.unsynced.len(), self.written));
-        // All before it is durable.
+        // All earlier writes are durable.
         self.unsynced[0].seal();
         true
     }
@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(
             disk.end_sync(),
             None,
-            "a crashed process's sync completes for nobody"
+            "the sync of a crashed process never completes"
         );
         let found = disk.recover(0).unwrap();
         assert_eq!((found.last, found.durable.boot), (Lsn(1), 1));
@@ -283,7 +283,7 @@ mod tests {
         assert!(disk.begin_sync());
         disk.append(Lsn(2), &vote(4, 1));
         assert_eq!(disk.end_sync(), Some(Lsn(1)));
-        assert!(disk.begin_sync(), "what came meanwhile is next");
+        assert!(disk.begin_sync(), "the next sync covers the later writes");
     }
 
     #[test]

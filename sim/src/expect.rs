@@ -30,7 +30,7 @@ pub enum When {
     Until(Span),
 }
 
-/// What is claimed of the cluster.
+/// A condition on the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Claim {
     /// A counter, since the beginning of the run.
@@ -74,9 +74,9 @@ words! {
         Acknowledged = "acknowledged",
         /// Acknowledged writes that a running node lacks although it has applied past them.
         Lost = "acknowledged lost",
-        /// Writes refused for their epoch.
+        /// Writes refused because their epoch was stale.
         Stale = "stale refused",
-        /// Times a node came to suspect another.
+        /// Times a node suspected another.
         Suspicions = "suspicions",
         /// Times a node declared another dead.
         Deaths = "deaths",
@@ -159,7 +159,7 @@ words! {
         Down = "down",
         /// It has left the cluster voluntarily.
         Gone = "gone",
-        /// It has halted for good because its disk failed.
+        /// It has halted permanently because its disk failed.
         Halted = "halted",
         /// It refused to start because its log is damaged.
         Corrupt = "corrupt",
@@ -177,7 +177,7 @@ impl Expectation {
         }
     }
 
-    /// The last moment that matters.
+    /// The time by which the expectation is decided.
     #[must_use]
     pub fn deadline(&self) -> Span {
         match self.when {

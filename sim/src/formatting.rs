@@ -73,14 +73,14 @@ pub fn trace_event(this: &TraceEvent) -> String {
         What::Crashed { moment } => format!("process crashes ({})", reached(*moment)),
         What::Stopped(why) => format!("process ends ({why})"),
         What::Ended(tail) => format!("recording {}", tail_of(*tail)),
-        What::Paused(span) => format!("process stands still: its next step comes {span} later"),
-        What::Resumed => "process goes on after its pause".to_string(),
-        What::Healed => "everything heals".to_string(),
+        What::Paused(span) => format!("process is paused: its next step is {span} later"),
+        What::Resumed => "process resumes".to_string(),
+        What::Healed => "all faults are healed".to_string(),
         What::Violated(violation) => format!("VIOLATION {violation}"),
     }
 }
 
-/// What an event of the plan is to a reader: a plan keeps commands and repairs among its faults.
+/// The label of a plan event. A plan stores commands and repairs as faults too.
 fn kind(fault: &Fault) -> &'static str {
     if matches!(fault, Fault::Ask(..) | Fault::Join(_)) {
         "command"
@@ -96,9 +96,9 @@ fn kind(fault: &Fault) -> &'static str {
 pub fn tail_of(tail: Tail) -> String {
     match tail {
         Tail::Ended(end) => format!("ends: {end}"),
-        Tail::Cut { torn: 0 } => "breaks off: the process died, or still ran".to_string(),
+        Tail::Cut { torn: 0 } => "breaks off: the process died or was still running".to_string(),
         Tail::Cut { torn } => {
-            format!("breaks off in {torn} bytes half written: the process died, or still ran")
+            format!("breaks off in {torn} torn bytes: the process died or was still running")
         }
     }
 }
@@ -113,16 +113,16 @@ pub fn event(event: &Event, due: Option<Wake>, peer: Option<NodeId>) -> String {
             None => "tick".to_string(),
         },
         Event::LinkUp(Arrival { peer, dialed, .. }) => {
-            let it = if *dialed { "it " } else { "" };
-            format!("connection up with {peer}, which {it}dialled")
+            let direction = if *dialed { "outbound" } else { "inbound" };
+            format!("connection up with {peer} ({direction})")
         }
         Event::LinkDown { .. } => format!("connection down with {other}"),
         Event::DialFailed {
             address,
             is_refused: true,
-        } => format!("nobody listens at {address}"),
-        Event::DialFailed { address, .. } => format!("nobody answers at {address}"),
-        Event::Received { message, .. } => format!("{other} says {}", self::message(message)),
+        } => format!("connection refused by {address}"),
+        Event::DialFailed { address, .. } => format!("cannot connect to {address}"),
+        Event::Received { message, .. } => format!("from {other}: {}", self::message(message)),
         Event::Persisted(lsn) => format!("durable up to record {}", lsn.0),
         Event::DiskStalled => "disk stalled".to_string(),
         Event::Command { command, .. } => format!("is asked to {}", asked(command)),
@@ -145,10 +145,10 @@ fn asked(command: &Command) -> String {
         Command::TransferLeadership { to: Some(to) } => format!("hand over to {to}"),
         Command::TransferLeadership { to: None } => "hand over".to_string(),
         Command::Members => "list its members".to_string(),
-        Command::Status => "tell its status".to_string(),
-        Command::Role { role } => format!("tell who holds {role}"),
-        Command::ReadLatest { key } => format!("read {key} as of now"),
-        Command::ConfirmRead => "confirm a read of its host".to_string(),
+        Command::Status => "report its status".to_string(),
+        Command::Role { role } => format!("report the holder of {role}"),
+        Command::ReadLatest { key } => format!("read {key} linearizably"),
+        Command::ConfirmRead => "confirm a read for its host".to_string(),
         Command::MachineSaved { machine, index, .. } => {
             format!("keep the state of {machine} as of {index}")
         }
@@ -157,10 +157,10 @@ fn asked(command: &Command) -> String {
         Command::Offer(change) => format!("offer {change:?}"),
         Command::DeleteState { key } => format!("delete {key} of its state"),
         Command::ReadState { of: Some(node), .. } => format!("read the state of {node}"),
-        Command::ReadState { of: None, .. } => "read everyone's state".to_string(),
-        Command::Measured(links) => format!("take measurements of {} links", links.len()),
+        Command::ReadState { of: None, .. } => "read the state of all nodes".to_string(),
+        Command::Measured(links) => format!("record measurements of {} links", links.len()),
         Command::Discovered { addresses, .. } => format!("try {} addresses", addresses.len()),
-        Command::Backup { offset } => format!("back its state up from byte {offset} on"),
+        Command::Backup { offset } => format!("back up its state from byte {offset}"),
         Command::AddNode { node, address } => format!("add {node} at {address}"),
     }
 }
@@ -174,7 +174,7 @@ pub fn answer(answer: &Result<Answer, Refusal>) -> String {
     };
     #[allow(
         clippy::wildcard_enum_match_arm,
-        reason = "the others are short as they are"
+        reason = "the `Debug` text of the other answers is short enough"
     )]
     let words = match answer {
         Answer::Applied {
@@ -224,10 +224,10 @@ pub fn answer(answer: &Result<Answer, Refusal>) -> String {
 fn machine_work(work: &MachineWork) -> String {
     match work {
         MachineWork::Apply { index, command, .. } => {
-            format!("lets {} apply {index}", command.machine)
+            format!("has {} apply entry {index}", command.machine)
         }
-        MachineWork::Save { index } => format!("lets its host save its state as of {index}"),
-        MachineWork::Restore { index, .. } => format!("gives its host the state as of {index}"),
+        MachineWork::Save { index } => format!("has its host save the state at {index}"),
+        MachineWork::Restore { index, .. } => format!("has its host restore the state at {index}"),
     }
 }
 
@@ -236,17 +236,17 @@ pub fn actions(all: &[Action]) -> impl Iterator<Item = String> {
     all.iter().filter_map(|it| action(all, it))
 }
 
-/// One of all actions of a step in one phrase; `None` for admissions and route updates, which only
-/// the host sees.
+/// Formats one action of the step whose actions are `all`. Returns `None` for admissions and route
+/// updates, which only the host sees.
 #[must_use]
 pub fn action(all: &[Action], action: &Action) -> Option<String> {
     Some(match action {
-        Action::Send { to, message, .. } => format!("tells {to} {}", self::message(message)),
+        Action::Send { to, message, .. } => format!("sends {to} {}", self::message(message)),
         Action::Dial { address, .. } => format!("dials {address}"),
         Action::DialThrough { relay, node, .. } => {
             format!("dials {node} through {}", relay.node)
         }
-        Action::Hangup { .. } => "hangs up".to_string(),
+        Action::Hangup { .. } => "closes a connection".to_string(),
         Action::Persist { lsn, record } => format!("writes record {}: {}", lsn.0, written(record)),
         Action::Reply { ticket, answer } => match answer {
             Ok(_) => format!("answers {ticket}"),
@@ -255,7 +255,7 @@ pub fn action(all: &[Action], action: &Action) -> Option<String> {
         Action::Machines(work) => machine_work(work),
         Action::Admit { .. } | Action::PublishRoutes(_) => return None,
         Action::Halt(incompatible) => format!("halts: {incompatible}"),
-        Action::Notify(notice) => format!("notes: {}", notice_among(all, notice, None)),
+        Action::Notify(notice) => format!("reports: {}", notice_among(all, notice, None)),
     })
 }
 
@@ -277,11 +277,11 @@ fn written(record: &Durable) -> String {
             format!("snapshot of {}, bytes {from}-{to} of {}", of.index, of.len)
         }
         Durable::Raft(raft::Record::LogTail { entries, .. }) => {
-            format!("{} entries behind the snapshot", entries.len())
+            format!("{} entries after the snapshot", entries.len())
         }
-        Durable::Raft(raft::Record::Rebuild { .. }) => "it must be rebuilt".to_string(),
-        Durable::Raft(raft::Record::Rebuilt) => "it is rebuilt".to_string(),
-        Durable::Raft(raft::Record::NewLog { id }) => format!("the log is new, its id {id:016x}"),
+        Durable::Raft(raft::Record::Rebuild { .. }) => "rebuild needed".to_string(),
+        Durable::Raft(raft::Record::Rebuilt) => "rebuild complete".to_string(),
+        Durable::Raft(raft::Record::NewLog { id }) => format!("new log with id {id:016x}"),
         Durable::Raft(raft::Record::Bootstrapped { voters }) => {
             let count = voters.len();
             format!("{count} initial voters have bootstrapped the cluster")

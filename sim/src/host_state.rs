@@ -10,7 +10,7 @@
 //! use quorate_sim::host_state::{Simulated, run};
 //! use serde::{Deserialize, Serialize};
 //!
-//! /// Money that is moved and never made.
+//! /// Transfers move money between accounts; the total never changes.
 //! #[derive(Serialize, Deserialize)]
 //! struct Accounts([i64; 4]);
 //!
@@ -73,10 +73,10 @@ pub trait Simulated: StateMachine + Serialize + DeserializeOwned {
     /// the same run.
     fn command(random: &mut Random) -> Self::Command;
 
-    /// What must hold after every command, on every node.
+    /// Checks the invariants. The simulator calls it on every node after every command.
     ///
     /// # Errors
-    /// What is wrong: it becomes a violation of the run.
+    /// A description of the broken invariant, which becomes the violation of the run.
     fn check(&self) -> Result<(), String> {
         Ok(())
     }

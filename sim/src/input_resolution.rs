@@ -68,7 +68,7 @@ impl ResolvedInput {
         }
     }
 
-    /// A warning if the seed drew again.
+    /// A warning if the seed's first draw was invalid and it had to draw again.
     pub(crate) fn warning(&self, seed: u64) -> Option<String> {
         match self {
             ResolvedInput::Swarm => None,
@@ -76,7 +76,7 @@ impl ResolvedInput {
         }
     }
 
-    /// Its plan under a seed, or under its first, for an engine that cannot do everything.
+    /// The plan for a seed (by default the first), checked against the limits of an engine.
     ///
     /// # Errors
     /// Every feature that the engine does not support, each with its position in the text.

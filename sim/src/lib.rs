@@ -7,7 +7,7 @@
 //!                 a text                 checkers · trace hash · timeline ──► Report
 //! ```
 //!
-//! A seed's meaning changes with the code, a plan's does not: a regression is stored as a plan.
+//! The plan that a seed generates changes with the code, so regressions are stored as plans.
 //!
 //! # Example
 //!

@@ -1,7 +1,7 @@
 //! When the workloads run, and warnings of a plan that tests less than it seems to.
 //!
-//! Workloads stop before the end of a run, because the last check needs all that they began to be
-//! settled on every node. With `end at 10s`, clients stop at 7 s: a crash at 8 s meets no write,
+//! Workloads stop before the end of a run, because the last check needs their operations to be
+//! complete on every node. With `end at 10s`, clients stop at 7 s: a crash at 8 s hits no writes,
 //! and `expect gap <= 500ms` is met whatever the crash does.
 
 use crate::checkers::Checkers;
@@ -47,12 +47,12 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
         warnings.extend(fault_without_writes(plan));
     } else if let Some(it) = plan.expect.iter().find(|it| is_about_writes(&it.claim)) {
         warnings.push(format!(
-            "`expect {it}` meets no write: there are no clients"
+            "`expect {it}` sees no writes: there are no clients"
         ));
     }
     if let Some(it) = plan.expect.iter().find(|it| is_met_at_once(it)) {
         warnings.push(format!(
-            "`expect {it}` is met by its first moment: write `for` if it must hold all the time"
+            "`expect {it}` is met immediately: write `for` if it must hold all the time"
         ));
     }
     let mut faults = plan.faults.iter().map(|it| &it.fault);
@@ -99,7 +99,7 @@ fn hostile_voter(plan: &Plan) -> Option<String> {
         matches!(who, Who::Role(_)) && kind != Hostile::Client
     })?;
     Some(format!(
-        "`{fault}` may hit a voter, and Raft does not tolerate one that lies"
+        "`{fault}` may hit a voter, and Raft does not tolerate Byzantine voters"
     ))
 }
 
@@ -115,7 +115,7 @@ fn fault_without_writes(plan: &Plan) -> Option<String> {
         .filter(|it| may_delay_writes(&it.fault))
         .min_by_key(|it| it.at)?;
     Some(format!(
-        "`{first}` at {} meets no write: clients stop at {stop}, {CLIENTS_MARGIN} before the end",
+        "`{first}` at {} hits no writes: clients stop at {stop}, {CLIENTS_MARGIN} before the end",
         first.at
     ))
 }

@@ -8,7 +8,7 @@ use crate::words::words;
 macro_rules! marks {
     ($($(#[doc = $about:literal])+ $mark:ident => $name:literal,)+) => {
         words! {
-            /// A situation.
+            /// A coverage mark.
             #[derive(Clone, Copy, Debug, PartialEq, Eq)]
             pub enum Mark {
                 $($(#[doc = $about])+ $mark = $name,)+
@@ -16,7 +16,7 @@ macro_rules! marks {
         }
 
         impl Mark {
-            /// What it is, in a sentence.
+            /// A one-sentence description.
             #[must_use]
             pub const fn about(self) -> &'static str {
                 match self {
@@ -30,17 +30,17 @@ macro_rules! marks {
 marks! {
     /// A candidate was not elected.
     VoteSplit => "vote-split",
-    /// A node that would have campaigned was told not to.
+    /// A pre-candidate lost its pre-vote.
     PreVoteRefused => "pre-vote-refused",
-    /// A leader stepped down because it heard no majority.
+    /// A leader stepped down because no majority answered.
     QuorumLost => "quorum-lost",
-    /// A leader stepped down because it heard of a higher term.
+    /// A leader stepped down because it saw a higher term.
     LeaderDeposed => "leader-deposed",
     /// A change of the voters began.
     ChangeBegun => "change-begun",
     /// A change of the voters ended.
     ChangeEnded => "change-ended",
-    /// A leader told its transfer target to campaign.
+    /// A leader sent `TimeoutNow` to its transfer target.
     TimeoutNowSent => "timeout-now-sent",
     /// A transfer target campaigned.
     TransferTargetCampaigned => "transfer-target-campaigned",
@@ -50,25 +50,25 @@ marks! {
     ElectionExpedited => "election-expedited",
     /// A leader reported that it had stepped down, which made a node campaign.
     StepDownReceived => "step-down-received",
-    /// A node wrote its state down and cut its log short.
+    /// A node took a snapshot and compacted its log.
     SnapshotTaken => "snapshot-taken",
-    /// A leader's state took the place of a follower's log.
+    /// A follower installed a snapshot from the leader.
     SnapshotInstalled => "snapshot-installed",
     /// A node that lost its disk is rebuilt.
     Rebuilt => "rebuilt",
-    /// A follower cut conflicting entries off.
+    /// A follower truncated conflicting entries.
     ConflictCut => "conflict-cut",
     /// A member refuted an accusation.
     Refutation => "refutation",
-    /// A living process was declared dead.
+    /// A running process was declared dead.
     FalseDeath => "false-death",
     /// A new boot of a node was seen before the old one was declared dead.
     BootReplaced => "boot-replaced",
-    /// A relay's answer saved a member from an accusation.
+    /// An ack through a relay prevented a suspicion.
     RelaySaved => "relay-saved",
-    /// Of two connections the older was kept.
+    /// A node kept the older of two duplicate connections.
     DuplicateKeptOld => "duplicate-kept-old",
-    /// Of two connections the newer was kept.
+    /// A node kept the newer of two duplicate connections.
     DuplicateKeptNew => "duplicate-kept-new",
     /// A connection was kept as a spare beside a newer one of the same dialler.
     SpareKept => "spare-kept",
@@ -76,21 +76,21 @@ marks! {
     RelayedConnection => "relayed-connection",
     /// A route through a third node was faster than the direct one.
     Detour => "detour",
-    /// A half-open connection was closed for its silence.
+    /// A half-open connection was closed because it was silent.
     HalfOpenClosed => "half-open-closed",
-    /// Messages that waited for a connection were given up.
+    /// Messages that waited for a connection were dropped.
     OutboxDropped => "outbox-dropped",
-    /// A torn record was cut off at a start.
+    /// A starting node truncated a torn record.
     TornTail => "torn-tail",
-    /// A process crashed between writing a record and sending what waited for it.
+    /// A process crashed between writing a record and sending the messages that waited for it.
     CrashBeforePromise => "crash-before-promise",
-    /// A process crashed right after its vote had left.
+    /// A process crashed right after it sent its vote.
     CrashAfterVote => "crash-after-vote",
-    /// A paused process came back to things that had happened meanwhile.
+    /// A paused process resumed with a backlog of events.
     Backlog => "backlog",
-    /// A proposal was handed to a new leader.
+    /// A proposal was forwarded to a new leader.
     ProposalResent => "proposal-resent",
-    /// A proposal was given up with "unknown".
+    /// A proposal ended with an unknown outcome.
     ProposalUnknown => "proposal-unknown",
     /// A read was confirmed.
     ReadConfirmed => "read-confirmed",
@@ -98,35 +98,35 @@ marks! {
     ReadByLease => "read-by-lease",
     /// A read was confirmed at a node that did not lead.
     ReadElsewhere => "read-elsewhere",
-    /// A read was refused, for nobody was known to lead.
+    /// A read was refused because no leader was known or too many reads were pending.
     ReadRefused => "read-refused",
-    /// A read ended because the leader did.
+    /// A read failed because the leader changed.
     ReadLostLeader => "read-lost-leader",
-    /// A read ended with the connection to the leader.
+    /// A read failed because the connection to the leader broke.
     ReadLostConnection => "read-lost-connection",
-    /// A read was refused by the leader that was asked about it.
+    /// The leader could not confirm a read for another node.
     ReadRefusedByLeader => "read-refused-by-leader",
-    /// A read waits for the feature level that lets it be asked there.
+    /// A read was refused because the feature level lets only the leader answer.
     ReadTooEarly => "read-too-early",
     /// A read took too long.
     ReadTooLate => "read-too-late",
     /// A leader rejected a proposal because too much was uncommitted.
     ProposalRejected => "proposal-rejected",
-    /// A write was refused for its epoch.
+    /// A write was refused because its epoch was stale.
     StaleEpochRefused => "stale-epoch-refused",
     /// A role moved off a holder that was gone.
     RoleMoved => "role-moved",
     /// A rolling restart gave a node its turn.
     RestartTurn => "restart-turn",
-    /// The feature level was raised by hand.
+    /// The feature level was raised manually.
     LevelRaised => "level-raised",
-    /// The feature level was to be raised by hand, and was not.
+    /// A manual raise of the feature level was refused.
     LevelRefused => "level-refused",
     /// A node stopped, because its build does not know the feature level in force.
     OldBuildStopped => "old-build-stopped",
     /// A node found the cluster split into groups.
     SplitSeen => "split-seen",
-    /// A node found that some do not hear each other, while the cluster hangs together.
+    /// A node found a partial partition: the cluster is connected, but some links are down.
     BridgeSeen => "bridge-seen",
     /// A node dropped tombstones of its deleted keys.
     TombstoneDropped => "tombstone-dropped",
@@ -134,47 +134,47 @@ marks! {
     StateUpdated => "state-updated",
     /// The state of a dead or former boot was dropped.
     StateForgotten => "state-forgotten",
-    /// A slow process came to something that had waited.
+    /// A slow process handled an event that had been queued.
     SlowTurn => "slow-turn",
     /// A sync was held by a stalled disk.
     DiskStalled => "disk-stalled",
-    /// A sync failed and its node halted for good.
+    /// A sync failed and its node halted permanently.
     DiskFailed => "disk-failed",
     /// A node refused to start from a log with a flipped bit.
     BitFlipCaught => "bit-flip-caught",
-    /// A machine vanished and nobody was told.
+    /// A machine crashed without closing its connections.
     SilentCrash => "silent-crash",
     /// A connection was broken at both ends.
     ConnectionReset => "connection-reset",
-    /// What a stalled link had held arrived at once.
+    /// A stalled link delivered its held data in one burst.
     Burst => "burst",
-    /// A host was told that it is unknown whether a send has arrived.
+    /// A send ended with an unknown outcome.
     SendUnknown => "send-unknown",
-    /// A send found no room for too long.
+    /// A send waited too long for room in a full queue.
     SendFoundNoRoom => "send-found-no-room",
-    /// A request's deadline came before its reply.
+    /// A request timed out before its reply arrived.
     RequestLate => "request-late",
     /// A reader stopped reading for a while.
     ReaderStopped => "reader-stopped",
     /// A reader refused the rest of a stream.
     StreamRefused => "stream-refused",
-    /// A node left on its own accord.
+    /// A node left the cluster voluntarily.
     Departure => "departure",
-    /// A node was to leave and stayed, because its vote could not be handed over.
+    /// A node could not leave, because it still votes or is the only bridge between other nodes.
     DepartureRefused => "departure-refused",
     /// A transfer between hosts took effect.
     TransactionCommitted => "transaction-committed",
     /// A transaction was aborted by participants that had lost contact with its coordinator.
     TransactionResolved => "transaction-resolved",
-    /// A client was given the reply to a request that was done before.
+    /// A client repeated a completed request and received the stored reply.
     SessionReplyRepeated => "session-reply-repeated",
     /// A session was lost with both nodes that held it.
     SessionLost => "session-lost",
-    /// An owner had copied buckets of sessions that move, and proposed their switchover.
+    /// An owner finished copying session buckets to their target, and proposed the switchover.
     SessionsMoved => "sessions-moved",
 }
 
-/// The situations that occurred.
+/// A set of marks that were hit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Marks(u128);
 
@@ -189,19 +189,19 @@ impl Marks {
         self.0 |= others.0;
     }
 
-    /// Whether one occurred.
+    /// Whether this mark was hit.
     #[must_use]
     pub fn has(self, mark: Mark) -> bool {
         self.0 & (1 << mark as u32) != 0
     }
 
-    /// How many occurred.
+    /// The number of marks that were hit.
     #[must_use]
     pub fn count(self) -> usize {
         usize::try_from(self.0.count_ones()).unwrap_or(0)
     }
 
-    /// The situations that did not occur.
+    /// The marks that were not hit.
     pub fn missing(self) -> impl Iterator<Item = Mark> {
         Mark::ALL
             .iter()

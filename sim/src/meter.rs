@@ -21,7 +21,7 @@ pub struct Usage {
     /// Processor time of all threads; `None` where the system does not report it.
     pub cpu: Option<Duration>,
     /// The most memory held at once, in bytes; of the whole process so far where the system cannot
-    /// forget an earlier peak.
+    /// reset the peak.
     pub peak_bytes: Option<u64>,
 }
 
@@ -29,7 +29,7 @@ impl Meter {
     /// Begins to measure.
     #[must_use]
     pub fn start() -> Meter {
-        // Linux forgets the peak so far when told "5"; elsewhere there is no such file.
+        // On Linux, writing "5" resets the peak. Other systems have no such file.
         let _ = fs::write("/proc/self/clear_refs", "5");
         Meter {
             begun: Instant::now(),
@@ -37,7 +37,7 @@ impl Meter {
         }
     }
 
-    /// What was used since the start.
+    /// Returns the resources used since the start.
     #[must_use]
     pub fn stop(self) -> Usage {
         let cpu = self.cpu.and_then(|before| cpu_time()?.checked_sub(before));

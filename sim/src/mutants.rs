@@ -14,21 +14,21 @@ use crate::soak::{self, SoakConfig};
 pub struct MutantResult {
     /// Its name.
     pub mutant: &'static str,
-    /// What is wrong with it.
+    /// A description of its bug.
     pub about: &'static str,
     /// The checker that caught it; none if it survived.
     pub checker: Option<&'static str>,
-    /// What the checker saw.
+    /// The checker's message.
     pub what: Option<String>,
     /// The first seed that catches it.
     pub seed: Option<u64>,
-    /// Runs made.
+    /// The number of completed runs.
     pub runs: u64,
     /// The wall clock time it took.
     pub wall_ms: u64,
 }
 
-/// The names of the mutants, and what is wrong with each.
+/// The name and the description of each mutant.
 #[cfg(feature = "mutants")]
 #[must_use]
 pub fn all() -> Vec<(&'static str, &'static str)> {

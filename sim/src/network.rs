@@ -15,7 +15,7 @@ use quorate_core::transport::Link;
 
 use crate::plan::{Change, Quality};
 
-/// A retransmission comes after this long.
+/// The retransmission timeout.
 const RETRANSMIT_NS: u64 = 200_000_000;
 
 /// A set of directed links, with one bit for each ordered pair of nodes.
@@ -89,7 +89,7 @@ impl Network {
         }
     }
 
-    /// Whether nothing gets from one node to another.
+    /// Whether the directed link between two nodes is cut.
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.cut.contains((from, to))
@@ -259,7 +259,7 @@ impl Network {
     }
 }
 
-/// What travels over a connection.
+/// The content of a segment on a connection.
 #[derive(Clone, Debug)]
 pub enum Segment {
     /// Bytes.
@@ -278,7 +278,7 @@ impl Segment {
     }
 }
 
-/// One direction of a connection: arrival times and what arrives.
+/// One direction of a connection: its segments and their arrival times.
 #[derive(Clone, Debug, Default)]
 pub struct Pipe {
     /// The segments in flight, each with its arrival time.
@@ -286,7 +286,7 @@ pub struct Pipe {
     last_arrival: u64,
     /// Bytes that were sent and have not arrived.
     pub bytes: usize,
-    /// What is sent vanishes.
+    /// Sent data is silently dropped.
     pub is_dead: bool,
 }
 
@@ -309,7 +309,7 @@ impl Pipe {
 /// One end of a connection.
 #[derive(Clone, Debug)]
 pub struct End {
-    /// Whose end it is: the index of the host.
+    /// The index of the host that owns this end.
     pub host: usize,
     /// The id of the connection on that host.
     pub link_id: LinkId,
@@ -317,7 +317,7 @@ pub struct End {
     pub link: Link,
     /// The process has not closed it.
     pub open: bool,
-    /// The node was told that it is up.
+    /// The node has received `LinkUp` for it.
     pub up: bool,
     /// The node has admitted it, so it carries host traffic.
     pub is_admitted: bool,
@@ -327,7 +327,7 @@ pub struct End {
     pub is_solicited: bool,
     /// The time of the queued tick for the link's deadline, or `u64::MAX`.
     pub armed: u64,
-    /// Its machine vanished; nobody closed it.
+    /// Its machine crashed without closing it.
     pub is_abandoned: bool,
 }
 
@@ -340,7 +340,7 @@ pub struct Conn {
     pub is_detour: bool,
     /// The dialler's end, then the other.
     pub ends: [End; 2],
-    /// What each end has sent.
+    /// The data in flight from each end.
     pub pipes: [Pipe; 2],
 }
 
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_have_a_direction_and_nobody_is_cut_from_itself() {
+    fn cuts_are_directed_and_a_node_always_reaches_itself() {
         let mut links = links();
         links.close(0, 1, Some(7));
         links.close(2, 2, None);

@@ -5,7 +5,7 @@
 //! * I1: a plan and the code determine the run; nothing else does.
 //! * I2: printing a plan and parsing the text gives the same plan.
 //!
-//! A plan has no loops or conditions. It refers to what depends on the run by name: `leader` is the
+//! A plan has no loops or conditions. It can name a node by its role: `leader` is the
 //! node that leads when the fault is injected.
 
 mod fault;
@@ -29,11 +29,11 @@ pub struct Plan {
     pub name: String,
     /// A one-sentence description; may be empty.
     pub about: String,
-    /// What the simulation's and the nodes' random streams are derived from.
+    /// The seed of the random streams of the simulation and the nodes.
     pub seed: u64,
-    /// Nodes, numbered from 1.
+    /// The number of nodes. Their ids start at 1.
     pub nodes: u64,
-    /// The first this many of them vote.
+    /// The number of initial voters: nodes 1 to `voters`.
     pub voters: u64,
     /// Nodes that do not run before their first join, even if another fault names them earlier.
     pub absent: BTreeSet<u64>,
@@ -43,7 +43,7 @@ pub struct Plan {
     pub discovery: bool,
     /// The base configuration of the nodes.
     pub preset: Preset,
-    /// What differs from the preset.
+    /// The configuration keys that differ from the preset.
     pub settings: Vec<Setting>,
     /// When all faults are healed and all nodes run, after which the cluster must recover; `None`
     /// means never.
@@ -81,7 +81,7 @@ words! {
     pub enum Preset {
         /// One data centre.
         Lan = "lan",
-        /// Links with tens of milliseconds.
+        /// Links with tens of milliseconds of latency.
         Wan = "wan",
         /// Several nodes on one machine.
         Local = "local",
@@ -104,19 +104,19 @@ pub struct Setting {
 pub struct Quality {
     /// The shortest time a segment takes.
     pub latency_min: Span,
-    /// The longest.
+    /// The longest time a segment takes.
     pub latency_max: Span,
     /// A fixed delay added to the latency.
     pub delay: Span,
-    /// This many of a thousand segments are lost and come after a retransmission.
+    /// Segments per thousand that are lost and arrive after a retransmission.
     pub loss_permille: u16,
-    /// This many come twice; the copy costs bandwidth only.
+    /// Segments per thousand that are duplicated. The copy only costs bandwidth.
     pub duplication_permille: u16,
-    /// This many are overtaken and take their time once more, as what follows waits for them.
+    /// Segments per thousand that are reordered: they take twice as long and delay later ones.
     pub reordering_permille: u16,
-    /// This many take `spike` longer.
+    /// Segments per thousand that are delayed by `spike`.
     pub spike_permille: u16,
-    /// How much longer.
+    /// The extra delay of a latency spike.
     pub spike: Span,
     /// Bytes per second, shared by all connections on the link; 0 means unlimited.
     pub bandwidth: u64,
@@ -135,7 +135,7 @@ pub struct Change {
     pub duplication_permille: Option<u16>,
     /// See [`Quality::reordering_permille`].
     pub reordering_permille: Option<u16>,
-    /// How many of a thousand segments take how much longer.
+    /// See [`Quality::spike_permille`] and [`Quality::spike`].
     pub spikes: Option<(u16, Span)>,
     /// See [`Quality::bandwidth`].
     pub bandwidth: Option<u64>,
@@ -167,7 +167,7 @@ impl Quality {
 pub struct Disk {
     /// The fastest sync.
     pub sync_min: Span,
-    /// The slowest.
+    /// The slowest sync.
     pub sync_max: Span,
 }
 
@@ -180,9 +180,9 @@ pub struct Workload {
     pub zombies: u32,
     /// The pause of a client between two requests.
     pub interval: Span,
-    /// When the first of them begins.
+    /// When the first client starts.
     pub begin: Span,
-    /// Each client ends after this many requests; 0: never.
+    /// Each client stops after this many requests; 0 means no limit.
     pub requests: u64,
     /// The interval at which each host sends a message to its peers, if it does.
     pub messages: Option<Span>,
@@ -199,24 +199,24 @@ pub struct Workload {
 pub struct SessionClients {
     /// The number of clients.
     pub clients: u32,
-    /// The pause of one between two requests.
+    /// The pause of a client between two requests.
     pub interval: Span,
 }
 
 /// The transport workload: messages, broadcasts, requests and streams from every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Senders {
-    /// This many on every node.
+    /// The number of senders on each node.
     pub per_node: u32,
-    /// The pause of one between two sends.
+    /// The pause of a sender between two sends.
     pub interval: Span,
-    /// Each ends after this many sends; 0: never.
+    /// Each sender stops after this many sends; 0 means no limit.
     pub sends: u64,
-    /// This many of a thousand sends have one to four megabytes.
+    /// Sends per thousand that have one to four megabytes.
     pub large_permille: u16,
-    /// This many of a thousand readers read slowly, late, or not at all for a while.
+    /// Readers per thousand that read slowly, late, or not at all for a while.
     pub slow_permille: u16,
-    /// This many of a thousand sends are cancelled by the sender or the receiver.
+    /// Sends per thousand that the sender or the receiver cancels.
     pub cancelled_permille: u16,
 }
 
@@ -225,7 +225,7 @@ pub struct Senders {
 pub struct Readers {
     /// The number of readers.
     pub readers: u32,
-    /// The pause of one between two reads.
+    /// The pause of a reader between two reads.
     pub interval: Span,
 }
 
@@ -236,7 +236,7 @@ pub struct ScheduledFault {
     pub at: Span,
     /// The fault to inject.
     pub fault: Fault,
-    /// It ends by itself after this long.
+    /// The duration after which the fault ends, if it has one.
     pub lasts: Option<Span>,
 }
 
@@ -257,9 +257,9 @@ impl Who {
 /// A Raft role by which a plan can refer to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RaftRole {
-    /// Leads the highest term that has a leader.
+    /// The leader of the highest term that has one.
     Leader,
-    /// The first that votes and does not lead.
+    /// The first voter that is not the leader.
     Follower,
 }
 
@@ -268,9 +268,9 @@ pub enum RaftRole {
 pub enum PartitionMember {
     /// One node.
     One(Who),
-    /// This many nodes that no group names, the first ones.
+    /// The first `n` nodes that no group names.
     Others(usize),
-    /// Every node that no group has yet.
+    /// All nodes that are not in a group yet.
     Rest,
 }
 
@@ -299,7 +299,7 @@ impl NetworkLinks {
     }
 
     /// Removes the named nodes that `keep` refuses. Returns false if a side has lost all of its
-    /// nodes: left empty, it would stand for every node.
+    /// nodes: an empty side would mean every node.
     pub fn retain(&mut self, mut keep: impl FnMut(&mut Who) -> bool) -> bool {
         let mut is_left = true;
         for side in [&mut self.from, &mut self.to] {
@@ -317,12 +317,12 @@ pub enum CrashPoint {
     /// At once.
     #[default]
     Now,
-    /// After it wrote its `n`-th record from now and sent what it sends at once, before the record
-    /// is durable.
+    /// After it writes its `n`-th record from now and sends the messages that do not wait for the
+    /// disk, but before the record is durable.
     Persist(u32),
-    /// The same, counting only records of a vote.
+    /// Like `Persist`, but counts only the records of votes.
     Vote(u32),
-    /// After its `n`-th vote from now has left.
+    /// After it sends its `n`-th vote from now.
     VoteSent(u32),
     /// When its `n`-th sync from now is complete, before anything that waited for it is sent.
     Synced(u32),
@@ -332,12 +332,12 @@ words! {
     /// What a crash leaves on the disk.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub enum DiskOutcome {
-        /// All of it, synced or not, as when a process dies and its machine does not.
+        /// All writes, synced or not, as when a process dies but its machine keeps running.
         Kept = "keeping disk",
-        /// What was synced.
+        /// Only the synced writes.
         #[default]
         Lost = "losing unsynced",
-        /// What was synced, and a prefix of the rest.
+        /// The synced writes, and a prefix of the unsynced ones.
         Torn = "torn",
         /// Nothing.
         Wiped = "wiped",
@@ -347,7 +347,7 @@ words! {
 }
 
 impl Plan {
-    /// A quiet run, to which faults are added.
+    /// Creates a plan without faults.
     #[must_use]
     pub fn quiet(name: &str, seed: u64, nodes: u64) -> Plan {
         Plan {

@@ -1,6 +1,6 @@
 //! The record of a run: all trace events, in order, each with its cause.
 //!
-//! The trace hash tells whether two runs were equal; the record tells what happened in them. The
+//! The trace hash shows whether two runs were equal; the record shows what happened in them. The
 //! timeline, `why`, the diff and the HTML view are all built from it alone. It is kept only on
 //! request, because it costs a copy of every event.
 //!
@@ -33,7 +33,7 @@ use crate::plan::{CrashPoint, Fault, ScheduledFault};
 use crate::span::Span;
 use crate::trace::digest;
 
-/// What happened.
+/// The kind and the data of a trace event.
 #[derive(Clone, Debug)]
 pub enum What {
     /// A node was stepped.
@@ -54,14 +54,14 @@ pub enum What {
     Started {
         /// Its boot.
         boot: u64,
-        /// What the node starts from.
+        /// The configuration, durable state and seed that the node starts with.
         start: Box<Start>,
     },
     /// A process ended by itself, for this reason.
     Stopped(&'static str),
     /// A process crashed.
     Crashed {
-        /// At which moment of its work.
+        /// The crash point that it reached.
         moment: CrashPoint,
     },
     /// The recording of a real node's boot ends.
@@ -100,7 +100,7 @@ pub struct TraceEvent {
 }
 
 impl TraceEvent {
-    /// The notices that came with it.
+    /// The notices that the step emitted.
     pub fn notices(&self) -> impl Iterator<Item = &Notice> {
         self.actions().iter().filter_map(|action| {
             let Action::Notify(notice) = action else {
@@ -217,7 +217,7 @@ pub struct ConditionChange {
     pub condition: MachineCondition,
 }
 
-/// Connection and end, as the simulation counts them.
+/// The simulation's index of a connection, and of one of its two ends.
 pub type End = (usize, usize);
 
 /// Looks up the connection and end of each link of one process.
@@ -250,7 +250,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// An empty record of nodes with a mutant, or without.
+    /// Creates an empty record. `mutant` is the mutant that is active in the nodes, if any.
     #[must_use]
     pub fn new(mutant: Option<&str>) -> Record {
         Record {
@@ -267,7 +267,7 @@ impl Record {
         nodes.into_iter().collect()
     }
 
-    /// A node was stepped.
+    /// Records a step of a node.
     pub fn stepped(&mut self, at_ns: u64, node: NodeId, step: Step, ends: &Ends<'_>) {
         let number = self.all.len();
         let conn = link_of(&step.event).and_then(ends);
@@ -330,7 +330,7 @@ impl Record {
         self.all.push(this);
     }
 
-    /// The process that held these links has just ended.
+    /// Records that the last trace event, the end of a process, closed these connections.
     pub fn closed(&mut self, links: &[End]) {
         let Some(last) = self.all.len().checked_sub(1) else {
             return;
@@ -364,8 +364,8 @@ impl Record {
         }
     }
 
-    /// The messages never read whose connections are still open at trace event `at`: the trace
-    /// event that sent each, to whom, and the hash of its content.
+    /// The unread messages on connections that are still open at trace event `at`. Each item is
+    /// the trace event that sent the message, its receiver, and the hash of its content.
     pub fn under_way(&self, at: usize) -> impl Iterator<Item = (usize, NodeId, u64)> {
         let is_open = move |conn: &usize| self.closed.get(conn).is_none_or(|it| *it > at);
         let open = self.sent.iter().filter(move |(key, _)| is_open(&key.0));

@@ -6,8 +6,8 @@
 //!                    Record ◄── merge ◄── clock: one time line ┘
 //! ```
 //!
-//! * I1: every step is taken by the shipping node and agrees with its recording; a recording that
-//!   does not replay is no part of a record. It is an error, except that a file in a directory is
+//! * I1: the production node replays every step and agrees with its recording; a recording that
+//!   does not replay never enters a record. It is an error, except that a file in a directory is
 //!   skipped if its start is torn and other recordings remain.
 //! * I2: a message is never received before it was sent, whatever the clocks say.
 //!
@@ -34,19 +34,19 @@ use crate::trace::Trace;
 
 /// The file extension of recordings.
 const SUFFIX: &str = "recording";
-/// What a recording begins with.
+/// The magic bytes at the start of a recording.
 const MAGIC: &[u8] = b"QUORLIFE";
 
 /// Recordings that were replayed.
 #[derive(Clone, Debug)]
 pub struct ImportedRecordings {
-    /// What happened, in one order.
+    /// The events of all recordings, merged into one order.
     pub record: Record,
     /// The recordings, by node and boot.
     pub recorded_boots: Vec<RecordedBoot>,
     /// Files in the directories that were left out because their start is missing or torn.
     pub skipped: Vec<PathBuf>,
-    /// What the wall clock showed at the record's zero, in nanoseconds since 1970, if it is known.
+    /// The wall-clock time of the record's time zero, in nanoseconds since 1970, if it is known.
     pub unix_ns: Option<u64>,
     /// How far the clocks drifted apart: no fixed offsets between the boots explain all messages,
     /// and times are wrong by at most this much.
@@ -61,7 +61,7 @@ pub struct RecordedBoot {
     /// The node and its boot number.
     #[serde(serialize_with = "as_text")]
     pub boot: Peer,
-    /// The version that made it.
+    /// The version of the library that wrote it.
     pub made_by: String,
     /// The number of recorded steps.
     pub steps: u64,
@@ -79,7 +79,7 @@ pub struct RecordedBoot {
     pub place: Alignment,
 }
 
-/// Why recordings are not replayed.
+/// Why recordings could not be replayed.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// A file or directory cannot be read.
@@ -116,9 +116,9 @@ pub enum ImportError {
         /// The files.
         files: [PathBuf; 2],
     },
-    /// The nodes are of different clusters.
+    /// The nodes belong to different clusters.
     #[error(
-        "{} is of cluster \"{}\" and {} of cluster \"{}\": they have no common time line",
+        "{} is from cluster \"{}\" and {} from cluster \"{}\": they have no common time line",
         files[0].display(), clusters[0], files[1].display(), clusters[1]
     )]
     Clusters {
@@ -141,7 +141,7 @@ impl ImportError {
         )
     }
 
-    /// Whether a node did something else than when it was recorded: other code, or code that is
+    /// Whether a replayed node diverged from its recording, because the code has changed or is
     /// not deterministic.
     #[must_use]
     pub fn is_nondeterminism(&self) -> bool {

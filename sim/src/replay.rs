@@ -18,7 +18,7 @@ const TAIL: u64 = 5;
 /// The commands of the stepper.
 const HELP: &str = "n or enter next, b back, s [node] state, q quit";
 
-/// Which trace events are wanted.
+/// A filter for trace events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
     /// The start of the window, inclusive.
@@ -30,7 +30,7 @@ pub struct Window {
 }
 
 impl Window {
-    /// Whether a trace event is wanted.
+    /// Whether a trace event passes the filter.
     #[must_use]
     pub fn holds(&self, this: &TraceEvent) -> bool {
         let is_node = self.node.is_none() || this.node.is_none() || this.node == self.node;
@@ -45,7 +45,7 @@ impl Window {
 pub fn span(text: &str) -> Result<u64, String> {
     let span = Span::parse(text).or_else(|| Span::parse(&format!("{text}s")));
     span.map(Span::ns)
-        .ok_or_else(|| format!("`{text}` is no time; write 12.4s or 900ms"))
+        .ok_or_else(|| format!("`{text}` is not a time; write 12.4s or 900ms"))
 }
 
 /// Parses a node id such as `n3` or `3`.
@@ -56,7 +56,7 @@ pub fn node(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix('n').unwrap_or(text).parse();
     number
         .map(NodeId)
-        .map_err(|_| format!("`{text}` is no node; write n3"))
+        .map_err(|_| format!("`{text}` is not a node; write n3"))
 }
 
 /// The events within a window, as lines.
@@ -69,7 +69,7 @@ pub fn lines(record: &Record, window: Window) -> Vec<String> {
 /// Steps through the events of a window, reading one command per line from `input`.
 ///
 /// # Errors
-/// Whatever reading or writing fails with.
+/// Reading `input` or writing `out` fails.
 pub fn step(
     record: &Record,
     window: Window,
@@ -107,7 +107,7 @@ pub fn step(
                 match words.next().map(node).transpose() {
                     Ok(named) => match named.or(shown).or(window.node) {
                         Some(node) => write!(out, "{}", state(record, trace_events, node))?,
-                        None => writeln!(out, "of which node? s n3")?,
+                        None => writeln!(out, "name a node, as in `s n3`")?,
                     },
                     Err(problem) => writeln!(out, "{problem}")?,
                 }
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stepper_goes_on_and_back_and_shows_states() {
+    fn stepper_moves_forward_and_back_and_shows_states() {
         let window = Window {
             from_ns: 3_000_000_000,
             until_ns: 4_000_000_000,

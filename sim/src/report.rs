@@ -16,7 +16,7 @@ pub struct Totals {
     pub simulated_ns: u64,
     /// Steps of all nodes.
     pub events: u64,
-    /// The same by kind.
+    /// The number of steps of each kind.
     pub steps: Steps,
     /// Actions that those steps emitted.
     pub actions: u64,
@@ -30,7 +30,7 @@ pub struct Totals {
     pub acknowledged: u64,
     /// Confirmed reads.
     pub reads: u64,
-    /// Writes refused for their epoch.
+    /// Writes refused because their epoch was stale.
     pub stale_refused: u64,
     /// Terms that had a leader.
     pub leaders: u64,
@@ -38,11 +38,11 @@ pub struct Totals {
     pub terms: u64,
     /// The longest time between two acknowledgements.
     pub longest_gap_ns: u64,
-    /// From the heal until all member lists agreed for good.
+    /// From the heal until all member lists agreed and stayed in agreement.
     pub converged_after_ns: Option<u64>,
     /// From the heal until a write begun after it was acknowledged.
     pub progress_after_ns: Option<u64>,
-    /// The same for the last node that clients wrote at, if all have acknowledged a write.
+    /// From the heal until every running honest node had acknowledged such a write, if all did.
     pub all_serve_after_ns: Option<u64>,
     /// When the longest gap began.
     pub longest_gap_from_ns: u64,
@@ -108,19 +108,19 @@ pub struct Report {
     pub seed: u64,
     /// The trace hash: 16 hex digits.
     pub trace: String,
-    /// The trace hash and what the simulation's random streams would have drawn next.
+    /// The trace hash, combined with the next values of the simulation's random streams.
     pub fingerprint: String,
     /// The violation that ended the run, if any.
     pub violation: Option<Violation>,
-    /// What the plan expected, and what was found.
+    /// The result of each expectation of the plan.
     pub expectations: Vec<ExpectationResult>,
     /// Why the plan tests less than it seems to. A warning does not fail the run.
     pub warnings: Vec<String>,
     /// Statistics of the run.
     pub totals: Totals,
-    /// The named situations that occurred.
+    /// The coverage marks that the run hit.
     pub marks: Marks,
-    /// The events, as lines, if they were wanted.
+    /// The lines of the timeline; empty unless the options of the run ask for it.
     #[serde(skip)]
     pub timeline: Vec<String>,
 }

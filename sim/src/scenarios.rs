@@ -90,7 +90,7 @@ impl BuiltIn {
     pub fn plan(&self, seed: u64) -> Plan {
         match self.read().and_then(|scenario| scenario.plan(seed)) {
             Ok(plan) => plan,
-            Err(problems) => panic!("a scenario of this program: {problems}"),
+            Err(problems) => panic!("a built-in scenario is invalid: {problems}"),
         }
     }
 }

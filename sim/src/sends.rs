@@ -14,9 +14,9 @@ const PERIOD: usize = 65_521;
 const PIECE: usize = 16 * 1024;
 /// Bytes at the beginning of a message that say which send it is.
 pub const ID_BYTES: usize = 8;
-/// Most sends are small.
+/// The size limit of a small send. Most sends are small.
 const SMALL_BYTES: u64 = 2_000;
-/// Some are as long as a message may be.
+/// The size limit of a medium send, which still fits in one message.
 const MIDDLE_BYTES: u64 = 60_000;
 
 const fn bytes() -> [u8; PERIOD + PIECE] {
@@ -87,7 +87,7 @@ pub enum Kind {
     Long,
 }
 
-/// What a sender does next.
+/// The parameters of a sender's next send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Choice {
     /// The kind.
@@ -100,7 +100,7 @@ pub struct Choice {
     pub is_cancelled: bool,
 }
 
-/// Draws what a sender does next.
+/// Draws a sender's next send.
 pub fn choose(spec: &Senders, random: &mut Random) -> Choice {
     let class = match random.below(20) {
         0..=2 => Priority::Critical,

@@ -1,4 +1,4 @@
-//! Many seeds: each run on one thread, several threads side by side.
+//! Runs many seeds in parallel. Each run uses one thread.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,26 +17,26 @@ use crate::swarm::{self, Area};
 /// Which seeds to run, and how. The comments of the fields are the help of `sim soak`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct SoakConfig {
-    /// How many; 1000 without this and `--minutes`.
+    /// The number of seeds. Default: 1000, or no limit with `--minutes`.
     #[arg(long)]
     pub seeds: Option<u64>,
-    /// Begin no seed after this many minutes.
+    /// Start no new seed after this many minutes.
     #[arg(id = "minutes", long = "minutes", value_name = "MINUTES")]
     #[arg(value_parser = clap::value_parser!(u64).map(|it| Duration::from_secs(it * 60)))]
     pub time_limit: Option<Duration>,
-    /// The first.
+    /// The first seed.
     #[arg(long, default_value_t = 0)]
     pub start: u64,
-    /// Threads; all cores without it.
+    /// The number of threads. Default: one per core.
     #[arg(short = 'j', long, default_value_t = cores(), hide_default_value = true)]
     pub jobs: usize,
-    /// Draw faults, clusters and clients that trouble this area most.
+    /// Generate the faults, clusters and clients that stress this area most.
     #[arg(long, value_enum)]
     pub focus: Option<Area>,
     /// Enable this mutant in every node.
     #[arg(long)]
     pub mutant: Option<String>,
-    /// Hostile peers try nothing but this.
+    /// Restrict hostile peers to this attack.
     #[arg(long, value_parser = PossibleValuesParser::new(attacks()))]
     pub attack: Option<String>,
     /// Stop after this many violations.
@@ -58,7 +58,7 @@ impl SoakConfig {
 /// The combined results of a soak.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct SoakSummary {
-    /// Runs made.
+    /// The number of completed runs.
     pub runs: u64,
     /// Simulated time of all runs.
     pub simulated_ns: u64,
@@ -66,7 +66,7 @@ pub struct SoakSummary {
     pub events: u64,
     /// Acknowledged writes of all runs.
     pub acknowledged: u64,
-    /// Writes refused for their epoch.
+    /// Writes refused because their epoch was stale.
     pub stale_refused: u64,
     /// The slowest agreement of all member lists after a heal.
     pub converged_after_ns_max: u64,
@@ -74,7 +74,7 @@ pub struct SoakSummary {
     pub progress_after_ns_max: u64,
     /// Violations by checker.
     pub violations: BTreeMap<&'static str, u64>,
-    /// The named situations that occurred in any run.
+    /// The coverage marks that any run hit.
     pub marks: Marks,
     /// The wall clock time it took.
     pub wall_ns: u64,
@@ -87,20 +87,20 @@ pub struct SoakSummary {
 }
 
 impl SoakSummary {
-    /// Runs in a second of wall clock time, in thousandths.
+    /// Runs per second of wall clock time, in thousandths.
     #[must_use]
     pub fn seeds_per_second_milli(&self) -> u64 {
         let milli = u128::from(self.runs) * 1_000_000_000_000 / u128::from(self.wall_ns.max(1));
         u64::try_from(milli).unwrap_or(u64::MAX)
     }
 
-    /// Simulated hours in a minute of wall clock time.
+    /// Simulated hours per minute of wall clock time.
     #[must_use]
     pub fn hours_per_minute(&self) -> u64 {
         self.simulated_ns / 60 / self.wall_ns.max(1)
     }
 
-    /// One line a seed: two runs of the same seeds must not differ in it, in any process or build.
+    /// One line per seed with its trace hash. The text must be equal in every process and build.
     #[must_use]
     pub fn hashes(&self) -> String {
         let line = |(seed, trace)| format!("{seed} {trace}\n");

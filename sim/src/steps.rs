@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use crate::words::words;
 
 words! {
-    /// What a step was about.
+    /// The kind of event that a step handled.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Kind {
         /// A timer.
@@ -32,7 +32,7 @@ words! {
 const KINDS: usize = Kind::ALL.len();
 
 impl Kind {
-    /// What a step with this event is about.
+    /// The kind of this event.
     #[must_use]
     pub fn of(event: &Event) -> Kind {
         match event {
@@ -52,7 +52,7 @@ impl Kind {
     }
 }
 
-/// How many steps of each kind.
+/// The number of steps of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Steps([u64; KINDS]);
 
@@ -67,13 +67,13 @@ impl Steps {
         self.0.iter_mut().zip(others.0).for_each(|(a, b)| *a += b);
     }
 
-    /// How many of one kind.
+    /// The number of steps of one kind.
     #[must_use]
     pub fn of(&self, kind: Kind) -> u64 {
         self.0[kind as usize]
     }
 
-    /// How many of all kinds.
+    /// The total number of steps.
     #[must_use]
     pub fn all(&self) -> u64 {
         self.0.iter().sum()

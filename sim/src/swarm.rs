@@ -22,11 +22,11 @@ use crate::scenarios;
 use crate::simulation::EXCLUSIVE;
 use crate::span::Span;
 
-/// This many of a thousand swarms have 50 to 100 nodes.
+/// Swarm plans per thousand that have 50 to 100 nodes.
 const LARGE_CLUSTER_PERMILLE: u16 = 15;
-/// This many of a thousand swarms with at most seven nodes have senders.
+/// Swarm plans per thousand, of those with at most seven nodes, that have senders.
 const SENDERS_PERMILLE: u16 = 200;
-/// In this many of them the initial voters bootstrap the cluster by agreement, as real ones do.
+/// Plans per thousand in which the initial voters bootstrap by agreement, as real ones do.
 const AGREED_PERMILLE: u16 = 300;
 /// How long a repaired core runs while the faults of the other nodes persist.
 const CORE_MS: u64 = 16_000;
@@ -81,7 +81,7 @@ pub fn expand(seed: u64) -> Plan {
 }
 
 /// Sometimes lets the nodes find each other without `join_cluster`, as most real ones do, and has
-/// the leader remove a node that would leave. It admits one that would join again.
+/// the leader remove a node that would leave. If that node rejoins, the leader readmits it first.
 fn vary_entry_and_exit(mut plan: Plan) -> Plan {
     let random = &mut Feature::EntryAndExit.random(&plan);
     plan.discovery |= random.chance(400);
@@ -108,7 +108,7 @@ fn vary_entry_and_exit(mut plan: Plan) -> Plan {
     plan
 }
 
-/// The plan of a seed in a search for one area, if there is one.
+/// The plan of a seed, focused on an area if one is given.
 #[must_use]
 pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
     let Some(area) = focus else {
@@ -453,7 +453,7 @@ fn upgrade(plan: &mut Plan, mut at: u64, random: &mut Random) {
     raise_level(plan, at + random.within(100..=1_500), random);
 }
 
-/// All nodes end, and start again from the oldest build.
+/// Stops all nodes, and restarts them on the oldest build.
 fn downgrade(plan: &mut Plan, at: u64, random: &mut Random) {
     for node in initial_nodes(plan) {
         let crash = Fault::Crash(Who::Node(node), Crash::orderly(None));

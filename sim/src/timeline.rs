@@ -21,7 +21,7 @@ fn line(at_ns: u64, node: Option<NodeId>, Change { what, why }: &Change) -> Stri
     }
 }
 
-/// The lines of one trace event: each change of state it brought, and each answer to a command of
+/// The lines of one trace event: each change of state it caused, and each answer to a command of
 /// the plan. Writes to gossiped keys are left out: every node reports each of them.
 #[must_use]
 pub fn lines(this: &TraceEvent) -> Vec<String> {

@@ -5,8 +5,8 @@
 //! probe, its relays and connections, and the faults that were active. Every piece of evidence is a
 //! trace event of the record; nothing is inferred beyond the order of events.
 //!
-//! The file goes from the facts to the walks back from a death and from a leader, the circumstances
-//! that both add, and the text of a piece of evidence.
+//! In order, the file holds the facts, the searches that explain a death and a leader, the
+//! connection, process and fault events that both add, and the formatting of evidence.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,18 +24,18 @@ use crate::formatting;
 use crate::plan::{Fault, Lasting, NetworkLinks};
 use crate::record::{Record, TraceEvent, What};
 
-/// What is asked about a node.
+/// A fact about a node that `why` can explain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fact {
-    /// A member marks it dead.
+    /// A member declared the node dead.
     Dead,
-    /// Somebody suspects it.
+    /// A member suspected the node.
     Suspect,
-    /// Somebody saw it leave.
+    /// A member marked the node as left.
     Left,
-    /// It leads.
+    /// The node became the leader.
     Leader,
-    /// It knows no leader.
+    /// The node knew no leader.
     NoLeader,
 }
 
@@ -46,22 +46,22 @@ pub struct Evidence {
     pub number: usize,
     /// The simulated time.
     pub at_ns: u64,
-    /// To which node it happened, 0 for the simulation.
+    /// The node of the event; 0 for the simulation itself.
     pub node: u64,
-    /// What it is evidence of.
+    /// A label for its part in the explanation, such as `probe` or `vote`.
     pub part: &'static str,
-    /// What happened.
+    /// A description of the event.
     pub words: String,
 }
 
-/// The evidence for the last such fact, or for the first one at or after a moment: the fact first,
-/// then what led to it, nearest first. Nothing if there is no such fact.
+/// Explains the last occurrence of a fact, or the first one at or after `after`. Returns the fact,
+/// then the events that led to it, latest first. The result is empty if the fact never occurred.
 #[must_use]
 pub fn why(record: &Record, node: NodeId, fact: Fact, after: Option<u64>) -> Vec<Evidence> {
     let all = record.all.iter().enumerate();
     let mut facts = all.filter_map(|(number, it)| Some((number, finding(it, node, fact)?)));
     let found = match after {
-        // A leader is missing for a while, so that may have begun before.
+        // Having no leader is a period of time, which may have begun before `after`.
         Some(after) if fact == Fact::NoLeader => facts.find(|(number, _)| {
             let found = next_leader(record, *number, node);
             found.is_none_or(|found| record.all[found].at_ns >= after)
@@ -100,7 +100,7 @@ pub fn down_since(record: &Record, node: NodeId, at_ns: u64) -> Option<u64> {
     last.filter(ends).map(|it| it.at_ns)
 }
 
-/// Evidence as a line.
+/// Formats a piece of evidence as one line.
 #[must_use]
 pub fn line(evidence: &Evidence) -> String {
     let node = (evidence.node > 0).then_some(NodeId(evidence.node));
@@ -149,7 +149,7 @@ struct Explanation<'a> {
 }
 
 impl<'a> Explanation<'a> {
-    /// Adds a trace event, if there is one, as evidence of `part`. It keeps the first part it gets.
+    /// Adds a trace event, if there is one, with the label `part`. An event keeps its first label.
     fn add(&mut self, number: impl Into<Option<usize>>, part: &'static str) {
         if let Some(number) = number.into() {
             self.found.entry(number).or_insert(part);
@@ -166,7 +166,7 @@ impl<'a> Explanation<'a> {
         self.record.all[..until].iter().rposition(is)
     }
 
-    /// The same among the events of one node.
+    /// Like `last`, among the events of one node.
     fn last_of(
         &self,
         node: NodeId,
@@ -204,14 +204,14 @@ impl<'a> Explanation<'a> {
             let Some(earlier) = self.unrefuted(sent + 1, node, peer, &is) else {
                 return number;
             };
-            self.add(sent, "told by");
+            self.add(sent, "gossip sent");
             self.add(earlier, part);
             number = earlier;
         }
     }
 
-    /// The last event before `until` in which `node` took a view of `peer` that satisfies `is`,
-    /// unless it has seen `peer` alive since.
+    /// The last event before `until` that happened on `node` and satisfies `is`,
+    /// unless `node` has restarted or seen `peer` alive since.
     fn unrefuted(
         &self,
         until: usize,
@@ -390,7 +390,7 @@ impl<'a> Explanation<'a> {
         let is_raft = |it: &Notice| matches!(it, Notice::Raft(_));
         let last = self.last_of(node, until, |it| it.notices().any(is_raft));
         let last = last.map_or(lost, |last| last.max(lost));
-        // Hundreds of elections may fail alike: the last one stands for them.
+        // Hundreds of elections may fail in the same way, so show only the last one.
         let fails = |it: &Notice| {
             matches!(
                 it,
@@ -443,7 +443,7 @@ impl<'a> Explanation<'a> {
         } else if let Some(heartbeat) = last {
             self.add(heartbeat, "last heartbeat");
             let former = self.record.all[heartbeat].peer.unwrap_or(node);
-            // It may have ended while that heartbeat was on its way.
+            // The former leader may have stopped while that heartbeat was in flight.
             let since = self.record.all[heartbeat].cause.unwrap_or(heartbeat);
             for (number, this) in self.between(since, number) {
                 if this.node == Some(former) && steps_down(this) {
@@ -458,7 +458,7 @@ impl<'a> Explanation<'a> {
     /// starts and ends of their processes, and the faults in force.
     fn circumstances(&mut self, since: usize, until: usize, nodes: [NodeId; 2]) {
         let addresses = nodes.map(|node| address_of(&self.record.all[..=until], node));
-        // A long outage has dozens of failed dials. The last one of each node stands for them.
+        // A long outage has dozens of failed dials. Show only the last one of each node.
         let mut failed_dials = BTreeMap::new();
         for (number, this) in self.between(since, until + 1) {
             let Some(node) = this.node.filter(|node| nodes.contains(node)) else {
@@ -560,7 +560,7 @@ fn is_ended_by(fault: &Fault, hit: &[NodeId], later: &What) -> bool {
     }
 }
 
-/// Puts a trace event into words, with those of its notices and messages that make it evidence.
+/// Formats a trace event, with those of its notices and messages that are relevant to the fact.
 fn to_evidence(
     record: &Record,
     number: usize,
@@ -613,7 +613,7 @@ fn is_about(action: &Action, node: NodeId, part: &str) -> bool {
     }
 }
 
-/// The first event after `from` by which a node knows a leader, or its process has ended.
+/// The first event after `from` in which the node learns of a leader or its process ends.
 fn next_leader(record: &Record, from: usize, node: NodeId) -> Option<usize> {
     let is_over = |it: &TraceEvent| knows_leader(it) || it.is_end();
     let mut later = record.all.iter().skip(from + 1);
@@ -766,7 +766,7 @@ mod tests {
     fn missing_leader_is_explained_by_the_voters_that_are_gone() {
         let events = "at 2s crash n1\nat 4s isolate n2";
         let text = explained(events, 3, Fact::NoLeader, None);
-        for words in ["crash n1", "n2", "leader lost", "the others silent"] {
+        for words in ["crash n1", "n2", "leader lost", "no other reply"] {
             assert!(text.contains(words), "{words}: {text}");
         }
         let events = "at 2s crash n1 n2\nat 5s restart all";
@@ -822,7 +822,7 @@ mod tests {
             let text = explained(&format!("{moves}\n{fault}"), 3, Fact::Dead, None);
             assert!(text.contains("relay asked"), "{text}");
             assert!(
-                !text.contains("told by        timer ProbeTimeout"),
+                !text.contains("gossip sent    timer ProbeTimeout"),
                 "{text}"
             );
             assert!(!text.contains("10.0.0.3:"), "{text}");

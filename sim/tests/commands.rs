@@ -370,7 +370,7 @@ fn printed(scenario: &str, options: &[&str]) -> String {
 #[test]
 fn run_warns_of_a_fault_that_no_write_meets() {
     let late = "nodes 3\nat 3s crash n1 n2 n3\nexpect gap <= 500ms\nend at 5s\n";
-    let warning = "`crash n1` at 3s meets no write: clients stop at 2s, 3s before the end";
+    let warning = "`crash n1` at 3s hits no writes: clients stop at 2s, 3s before the end";
     let out = printed(late, &["--quiet"]);
     assert!(out.contains(&format!("\nwarning: {warning}\n")), "{out}");
     let value: serde_json::Value = serde_json::from_str(&printed(late, &["--json"])).expect("JSON");
@@ -391,11 +391,11 @@ fn run_warns_of_a_fault_that_no_write_meets() {
 fn run_warns_of_an_expectation_that_cannot_fail_and_of_a_hostile_voter() {
     let text = "expect no death within 5s\nat 6s hostile follower for 1ms\nend at 7s";
     let out = printed(text, &["--quiet"]);
-    assert!(out.contains("is met by its first moment"), "{out}");
+    assert!(out.contains("is met immediately"), "{out}");
     assert!(out.contains("may hit a voter"), "{out}");
     for claim in ["gap <= 9s", "deaths 0", "terms < 5"] {
         let out = printed(&format!("expect {claim} within 5s"), &["--quiet"]);
-        assert!(out.contains("is met by its first moment"), "{out}");
+        assert!(out.contains("is met immediately"), "{out}");
     }
 }
 
@@ -599,7 +599,7 @@ fn run_warns_of_an_expectation_about_writes_without_clients() {
         &["--quiet"],
     );
     assert!(
-        out.contains("meets no write: there are no clients"),
+        out.contains("sees no writes: there are no clients"),
         "{out}"
     );
 }

@@ -426,7 +426,7 @@ fn bad_recording_is_reported_with_its_file_and_position() {
         "{reported}"
     );
     assert!(
-        reported.contains(&format!("step {wrong} ")) && reported.contains("did now: "),
+        reported.contains(&format!("step {wrong} ")) && reported.contains("replayed action: "),
         "{reported}"
     );
 
@@ -467,7 +467,7 @@ fn late_step_shows_as_a_pause_in_why_and_view() {
     }
     let imported = recording_import::read(&[directory]).expect("replayed");
     let evidence = why(&imported.record, NodeId(3), Fact::Dead, Some(0));
-    assert!(evidence.iter().any(|it| it.words.contains("stands still")));
+    assert!(evidence.iter().any(|it| it.words.contains("is paused")));
     let mut events = quorate_sim::view::build_model(&imported.record).events;
     events.retain(|it| ["pause", "resume"].contains(&it.kind));
     let found: Vec<_> = events.iter().map(|it| (it.lane, it.kind)).collect();

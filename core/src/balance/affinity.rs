@@ -1,6 +1,6 @@
-//! Affinity: what belongs together goes to the node that has done it before.
+//! Affinity: requests with the same key go to the node that served that key before.
 //!
-//! A table, not a hash: when a node joins or leaves, nobody else's sessions move.
+//! It uses a table instead of a hash, so a node that joins or leaves moves no keys of other nodes.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
@@ -8,9 +8,9 @@ use core::time::Duration;
 use crate::id::Peer;
 use crate::time::{Time, Timers};
 
-/// A key that nobody has asked for in this time is forgotten.
+/// A key expires after this long without a request.
 pub const AFFINITY_IDLE: Duration = Duration::from_secs(3600);
-/// Keys that are remembered. One more takes the place of the one that has been idle longest.
+/// The maximum number of keys. A further key evicts the one that has been idle longest.
 pub const AFFINITY_MAX: usize = 65_536;
 
 /// Which boot of which node serves the requests of a key.

@@ -1,8 +1,8 @@
-//! What speaks for and against a node, and what a request there costs.
+//! The candidates of a routing choice, their soft filters, and the cost of a request at each.
 //!
-//! The cost is a product of four: requests in flight, latency, load and distance, each to the power
-//! of its weight. Logarithms stand for them, so that the product is a sum. Example: n4 has 3
-//! requests in flight that take 8 ms each, n7 has 1 that takes 10 ms. With equal weights
+//! The cost is a product of four factors: requests in flight, latency, load and distance, each to
+//! the power of its weight. They are stored as logarithms, so that the product is a sum. Example:
+//! n4 has 3 requests in flight that take 8 ms each, n7 has 1 that takes 10 ms. With equal weights
 //! log(3 + 1) + log(8) is more than log(1 + 1) + log(10): n7 is cheaper.
 
 use core::fmt;
@@ -19,7 +19,7 @@ const DISTANCE_COSTS: [i32; 3] = [0, 128, 512];
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Distance {
-    /// In the same zone, or nobody knows of zones.
+    /// In the same zone, or neither node has a zone.
     #[default]
     Zone,
     /// In another zone of the same data centre.
@@ -28,25 +28,25 @@ pub enum Distance {
     Far,
 }
 
-/// What speaks against a candidate: a soft filter, or nothing.
+/// The soft filter that applies to a candidate, if any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Verdict {
-    /// Nothing.
+    /// No filter applies.
     Fit,
-    /// It has joined a short time ago, and gets a part of its share.
+    /// It joined recently and is in its slow start, so it gets only part of its share.
     Warming,
-    /// Others suspect that it is dead.
+    /// Membership suspects that it is dead.
     Suspected,
     /// It has failed too often in a row.
     Ejected,
-    /// The caller has tried it.
+    /// It has already failed to serve this request.
     Tried,
     /// It is too busy for the priority of the request.
     Busy,
 }
 
-/// A node that was looked at.
+/// A node that the router considered for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Candidate {
@@ -56,11 +56,11 @@ pub struct Candidate {
     pub connections: u32,
     /// How far away it is.
     pub distance: Distance,
-    /// What speaks against it.
+    /// The soft filter that applies to it, if any.
     pub verdict: Verdict,
-    /// How long requests have taken there of late, if any has been measured.
+    /// Its recent mean latency, if any request has been measured.
     pub latency: Option<Duration>,
-    /// How busy the node says it is.
+    /// The load that the node reported.
     pub busy: Permille,
 }
 
@@ -70,14 +70,14 @@ pub struct Candidate {
 pub struct Choice {
     /// The version of the routing table.
     pub version: u64,
-    /// The number of the turn, which named the candidates.
+    /// The turn counter, which selected the candidates.
     pub turn: u64,
     /// How requests were distributed.
     pub strategy: Strategy,
     /// The node.
     pub chosen: Candidate,
-    /// The one that it was compared with. Without one, it was its turn, or only it may do the
-    /// request.
+    /// The node that it was compared with. `None` if there was no comparison: it was the chosen
+    /// node's turn, or no other node may serve the request.
     pub rival: Option<Candidate>,
 }
 

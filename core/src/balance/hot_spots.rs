@@ -1,12 +1,12 @@
-//! Hot spots: tables and keys that more than 1000 requests a second ask for, over a minute.
+//! Hot spots: tables and keys that get at least 1000 requests a second, averaged over a minute.
 //!
-//! Space-Saving (Metwally et al. 2005) counts in a fixed number of counters: a new subject takes
-//! the smallest one over, with its count, and remembers how much of it is not its own. So a count
-//! is never too small, and too large by at most the [`COUNTERS`]th part of all requests.
+//! Space-Saving (Metwally et al. 2005) uses a fixed number of counters: a new subject takes over
+//! the smallest counter, inherits its count, and records that as its error. So a count is never too
+//! small, and too large by at most 1/[`COUNTERS`] of all requests.
 //!
-//! The minute is six buckets of ten seconds with counters of their own. Example: `orders` is asked
-//! for 2000 times a second from now on. After 30 s its buckets hold 60 000 requests, which are 1000
-//! a second over the minute: it is hot. It stays so until the minute has less than 700 a second.
+//! The minute is six buckets of ten seconds with counters of their own. Example: `orders` starts to
+//! get 2000 requests a second. After 30 s its buckets hold 60 000 requests, which are 1000 a second
+//! over the minute: it is hot. It stays hot until that average falls below 700 a second.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -17,9 +17,10 @@ use crate::time::Time;
 
 /// A table or key is hot from this many requests a second.
 pub const HOT_PER_SECOND: u64 = 1000;
-/// What is counted at a time: a count is too large by at most this part of all requests.
+/// How many tables and keys are tracked at a time. A count is too large by at most 1/`COUNTERS` of
+/// all requests.
 pub const COUNTERS: usize = 128;
-/// A hot one cools down below this share, in tenths.
+/// A hot table or key cools down below this many tenths of [`HOT_PER_SECOND`].
 const LEAVE_TENTHS: u64 = 7;
 const BUCKET: Duration = Duration::from_secs(10);
 const BUCKETS: usize = 6;
@@ -54,16 +55,16 @@ struct Counter {
 /// Counts requests by table and by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HotSpots {
-    /// The latest last.
+    /// Oldest first.
     buckets: VecDeque<Vec<Counter>>,
-    /// When the latest one is full.
+    /// When the latest bucket ends.
     until: Time,
     hot: BTreeMap<Subject, u64>,
 }
 
 impl HotSpots {
-    /// Counts a request, and says whether what it asks for is hot. What has changed since the last
-    /// bucket is appended to `changes`.
+    /// Counts a request, and returns whether its table or key is hot. Appends the tables and keys
+    /// that became hot or cooled down to `changes`.
     pub fn count(
         &mut self,
         now: Time,
@@ -79,7 +80,7 @@ impl HotSpots {
         };
         let of_table = (!table.is_empty()).then(|| add(bucket, table, None));
         let of_key = key.map(|_| add(bucket, table, key));
-        // A flood is hot before its bucket is full.
+        // A burst becomes hot before its bucket ends.
         if [of_table, of_key].contains(&Some(HOT_COUNT)) {
             // Less than a minute is counted now, so nothing cools.
             self.update_hot(false, changes);
@@ -88,7 +89,7 @@ impl HotSpots {
         hot.any(|(name, hot_key)| name == table && (hot_key.is_none() || *hot_key == key))
     }
 
-    /// A bucket is full: looks at the minute before it.
+    /// Evaluates the last minute and starts a new bucket.
     fn rotate(&mut self, now: Time, changes: &mut Vec<HotSpot>) {
         let idle = now.since(self.until).as_secs() / BUCKET.as_secs();
         for _ in 0..=idle.min(BUCKETS as u64) {
@@ -101,7 +102,7 @@ impl HotSpots {
         self.until = now + BUCKET;
     }
 
-    /// Finds what is hot by the sums of all buckets, and appends what has changed.
+    /// Recomputes the hot subjects from the sums of all buckets, and appends the changes.
     fn update_hot(&mut self, may_cool: bool, changes: &mut Vec<HotSpot>) {
         let mut sums: BTreeMap<&Subject, (u64, u64)> = BTreeMap::new();
         for counter in self.buckets.iter().flatten() {
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_cools_down() {
+    fn table_without_requests_cools_down() {
         let mut spots = HotSpots::default();
         assert_eq!(run(&mut spots, 0..61, 1500, 0).len(), 1);
         let changes = run(&mut spots, 100_000..100_001, 1, 0);

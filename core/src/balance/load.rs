@@ -1,9 +1,9 @@
-//! What a router has measured of one boot of a node: shared by all threads, and kept while the
-//! routing table changes around it.
+//! A router's measurements of one boot of a node. All threads share them, and they outlive changes
+//! of the routing table.
 //!
-//! Logarithms stand for the measurements: a cost is a product of powers, so its logarithm is a sum
-//! of products. All but the requests in flight is summed up when it is measured, so that a choice
-//! has little to do.
+//! The measurements are stored as logarithms: a cost is a product of powers, so its logarithm is a
+//! sum of products. All terms but the requests in flight are summed when they are measured, so that
+//! a pick is cheap.
 
 use alloc::sync::Arc;
 use core::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -21,21 +21,21 @@ const EJECTIONS_MAX: u32 = 30;
 
 /// Above this load, in permille, a node gets no `Low` requests.
 pub(super) const BUSY: u16 = 850;
-/// How long a report of that counts. Each reply brings a new one.
+/// How long a report of such a load stays valid. Each reply carries a new report.
 pub(super) const BUSY_FOR: Duration = Duration::from_secs(1);
 
 /// A node that has requests and answers none for this long may hang. A quarter of that time then
 /// counts as its latency, until it answers.
 const SILENCE_MIN: Duration = Duration::from_millis(20);
-/// A longer silence counts no more, so nodes that all hold long requests are equal again.
+/// The silence is capped at this, so nodes that all hold long requests are equal again.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// What a node says with each of its replies.
+/// The load report that a node attaches to each reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Report {
     /// Requests of all routers that it has accepted and not answered yet.
     pub pending: u16,
-    /// How busy its host says it is.
+    /// The load that its host reports.
     pub busy: Permille,
 }
 
@@ -58,11 +58,11 @@ pub(super) struct Load {
     fastest: Arc<AtomicI32>,
     /// Requests of other routers in flight at the node.
     pending: AtomicU32,
-    /// How busy the node says it is, in permille.
+    /// The load that the node reported, in permille.
     busy: AtomicU32,
-    /// When it said so.
+    /// When that report arrived.
     reported: AtomicU64,
-    /// When the latency or the requests of others were measured.
+    /// When the latency or the requests of other routers were measured.
     measured: AtomicU64,
 
     /// The cost of the distance to the node, and the weights of latency and load.
@@ -145,8 +145,8 @@ impl<H> Entry<H> {
         } else if load.silence() >= SILENCE_MIN {
             load.update_own_cost(now);
         }
-        // Two threads at once may count one: it is for a gauge, and an exact count costs more than
-        // the whole choice.
+        // Concurrent threads may lose an increment: it only feeds a gauge, and an exact count costs
+        // more than the whole choice.
         load.chosen.store(load.chosen() + 1, Relaxed);
         let shared = Arc::clone(&self.0);
         InFlight { shared, since: now }
@@ -213,7 +213,7 @@ impl<H> InFlight<H> {
         self.forget();
     }
 
-    /// Nothing was sent: how long it took says nothing of the node.
+    /// Stops counting the request without recording a latency, for example if it was never sent.
     pub fn forget(mut self) {
         self.since = Time(u64::MAX);
     }
@@ -249,7 +249,7 @@ impl Load {
         Permille::new(u16::try_from(self.busy.load(Relaxed)).unwrap_or(1000))
     }
 
-    /// Whether the node has reported within the last second that it is busier.
+    /// Whether the node has reported within the last second a load above `than`.
     #[inline]
     pub(super) fn is_busier(&self, than: u16, now: Time) -> bool {
         let reported = Time(self.reported.load(Relaxed));
@@ -297,7 +297,7 @@ impl Load {
         halvings(self.age(now))
     }
 
-    /// How much its age has taken off the cost of the latency, counted up to `at_most`.
+    /// How much aging has lowered the cost of the latency, with the latency capped at `at_most`.
     pub(super) fn decay(&self, now: Time, at_most: i32) -> i32 {
         let slower = (self.latency().min(at_most) - self.fastest.load(Relaxed)).max(0);
         self.by_latency.load(Relaxed) * (slower - (slower >> self.staleness(now)))
@@ -324,7 +324,7 @@ impl Load {
         (latency - fastest) >> halvings(now.since(Time(self.latest.load(Relaxed))))
     }
 
-    /// Twice the latency, or twice the lowest one while it is unknown; 0 if that is, too.
+    /// Twice the latency, or twice the fastest node's if it is unknown; 0 if both are unknown.
     fn doubled_latency(&self) -> i32 {
         match (self.latency(), self.fastest.load(Relaxed)) {
             (0, 0) => 0,
@@ -338,7 +338,7 @@ impl Load {
         self.pending.load(Relaxed) >> halves.min(31)
     }
 
-    /// A reply has brought a report.
+    /// Records the load report of a reply.
     fn on_report(&self, now: Time, others: usize, busy: Permille) {
         let others = u32::try_from(others).unwrap_or(0);
         self.pending.store(others, Relaxed);
@@ -390,8 +390,8 @@ impl Load {
     }
 
     /// Sums the cost up. A node whose latency is unknown costs as much as the fastest one, and an
-    /// old measurement fades towards that. Towards the mean would not do: a node can lose every
-    /// comparison at that cost, and is then never measured again.
+    /// old measurement fades towards that. Fading towards the mean would fail: a node can lose
+    /// every comparison at that cost, and is then never measured again.
     fn update_own_cost(&self, now: Time) {
         let latency = self.latency();
         if self.fastest.load(Relaxed) == 0 {
@@ -402,7 +402,7 @@ impl Load {
             _ => latency - self.fastest.load(Relaxed),
         };
         let slower = (slower >> self.staleness(now)).max(self.slower_by_silence(now));
-        // Only a reply brings a new report. If the old one kept all requests away, none would come.
+        // A report fades: only replies carry new ones, so it must not keep all requests away.
         let reported = Time(self.reported.load(Relaxed));
         let busy = self.busy.load(Relaxed) >> halvings(now.since(reported));
         // Where half as much is free, a request waits twice as long.
@@ -423,7 +423,7 @@ impl Load {
         self.ejections.store(ejections, Relaxed);
         self.ejected_until.store(until.as_nanos(), Relaxed);
         self.slow_path_until.fetch_max(until.as_nanos(), Relaxed);
-        // The first failure after it ejects the node again.
+        // The first failure after the ejection ejects the node again.
         self.failures_in_a_row.store(FAILURES_MAX - 1, Relaxed);
     }
 }
@@ -449,7 +449,7 @@ fn log2(value: u128) -> i32 {
     i32::try_from(log).unwrap_or(LATENCY_MAX).max(1)
 }
 
-/// The number of a logarithm, along the chord: at most 6 % too large.
+/// The inverse of `log2`, by linear interpolation: at most 6 % too large.
 pub(super) fn exp2(log: i32) -> u64 {
     let log = u64::from(log.max(0).cast_unsigned());
     ((256 + log % 256) << (log / 256).min(54)) / 256

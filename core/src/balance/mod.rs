@@ -1,11 +1,12 @@
-//! Load distribution: facts in, a routing table out, and one function that chooses.
+//! Load distribution: builds a routing table from the cluster state, and picks a node for each
+//! request.
 //!
-//! [`Balance`] copies the slow facts of the [`Cluster`] into a [`Snapshot`] for other threads: who
-//! is alive and suspected, who holds which role under which epoch, and what each node offers
-//! ([`Offer`]). An adapter makes [`Routes`] of it, which any thread asks without a lock. What
-//! changes with every request (how many are in flight, how long they take, how busy the node says
-//! it is) is measured by the router itself or comes back with replies: gossip would deliver it too
-//! late to be of use, and would send all routers to the same node at once.
+//! [`Balance`] copies the slowly changing state of the [`Cluster`] into a [`Snapshot`] for other
+//! threads: live and suspected members, role holders and their epochs, and each node's [`Offer`].
+//! An adapter builds [`Routes`] from it, which any thread queries without a lock. Values that
+//! change with every request (requests in flight, latency, reported load) are measured by the
+//! router or arrive with replies: gossip would deliver them too late, and would send all routers to
+//! the same node at once.
 //!
 //! ```text
 //! Cluster ──▶ Balance ──Snapshot──▶ Routes ──pick──▶ a node
@@ -16,11 +17,12 @@
 //! epoch 17. A write goes to n2 and names that epoch. A read may go to any of the three. It is
 //! n1's turn, with 3 requests in flight that take 8 ms each; the rival n3 has 1 that takes 10 ms.
 //! If all else is equal, n1 costs (3 + 1) × 8 = 32 and n3 costs (1 + 1) × 10 = 20, so n3 gets the
-//! read. Then membership declares n2 dead, and the next snapshot lacks it. Reads go on, and writes
-//! fail with [`NoTarget::NoHolder`] until the control log grants the role to n3 under epoch 21.
+//! read. Then membership declares n2 dead, and the next snapshot lacks it. Reads continue, and
+//! writes fail with [`NoTarget::NoHolder`] until the control log grants the role to n3 under epoch
+//! 21.
 //!
-//! The router has two more small state machines: [`Affinity`] keeps what belongs together on one
-//! node, [`HotSpots`] finds tables and keys that too many ask for.
+//! The router has two more small state machines: [`Affinity`] keeps related requests on one node,
+//! and [`HotSpots`] finds tables and keys that get too many requests.
 
 mod affinity;
 mod choice;
@@ -64,9 +66,9 @@ pub struct Target {
     pub zone: Option<Zone>,
     /// Membership suspects it: it gets requests only if no other node fits.
     pub suspected: bool,
-    /// The control log has it drained.
+    /// The control log marks it as drained.
     pub is_drained: bool,
-    /// What it says about itself.
+    /// The capacity, data centre and tables that it advertises.
     pub offer: Arc<Offer>,
 }
 
@@ -84,14 +86,14 @@ impl Target {
         }
     }
 
-    /// Whether it is to get no further requests, but for the roles that it still holds.
+    /// Whether it should get no further requests, except for the roles that it still holds.
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.is_drained || self.offer.is_draining
     }
 }
 
-/// The facts that requests are distributed by, as of one moment.
+/// The cluster state that routing is based on, at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Snapshot {
     /// Grows with every change.
@@ -106,7 +108,7 @@ pub struct Snapshot {
 pub type Holders = BTreeMap<RoleName, Option<(Peer, Epoch)>>;
 
 impl Snapshot {
-    /// A snapshot of these facts, to route without a node.
+    /// Builds a snapshot directly, for routing without a running node.
     #[must_use]
     pub fn new(mut targets: Vec<Target>, roles: Holders, strategy: Strategy) -> Snapshot {
         targets.sort_by_key(|target| target.peer);
@@ -118,14 +120,15 @@ impl Snapshot {
         }
     }
 
-    /// Everyone a request may go to, by id.
+    /// All nodes that a request may go to, sorted by id.
     #[must_use]
     pub fn targets(&self) -> &[Target] {
         &self.targets
     }
 
-    /// Who holds which role, and under which epoch: as the control log says, alive or not. A vacant
-    /// role is listed, too: its writes must wait for a holder, and not go to any node.
+    /// The holder and epoch of each role according to the control log, whether or not the holder is
+    /// alive. A vacant role is listed, too: its writes must wait for a holder, and not go to any
+    /// node.
     #[must_use]
     pub fn roles(&self) -> &Holders {
         &self.roles
@@ -174,14 +177,15 @@ pub enum Input {
     Control,
 }
 
-/// Keeps the snapshot current. Other threads read the one that was published last, so the next one
-/// is a copy. It takes all changes of targets at once: one message can bring hundreds of members.
+/// Keeps the snapshot current. Other threads read the last published snapshot, so the next one is a
+/// copy. Changes of targets are batched into one copy, because one message can add hundreds of
+/// members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Balance {
     table: Arc<Snapshot>,
     /// The targets that the table does not show yet; `None` for a node that is gone.
     changes: BTreeMap<NodeId, Option<Target>>,
-    /// A snapshot is to be published.
+    /// A new snapshot must be published.
     is_changed: bool,
     /// The roles of the configuration, which the control log knows only from their first grant on.
     configured: Vec<RoleName>,

@@ -1,10 +1,10 @@
-//! What a node says about itself to those that choose where a request goes: how much it can do,
-//! where it is, and which tables it has. Gossip carries it under [`OFFER_KEY`].
+//! The offer that a node advertises to routers: its capacity, its data centre and its tables.
+//! Gossip carries it under [`OFFER_KEY`].
 //!
 //! A table belongs to a role, and the holder of the role owns the table. Example: n1, n2 and n3
-//! each say that they have `orders` under the role `primary`. The control log grants `primary` to
+//! each offer `orders` under the role `primary`. The control log grants `primary` to
 //! n2: writes to `orders` go to n2 under the epoch of that grant, reads to n1 and n3. When n3 gets
-//! the role, nobody has to say anything for the writes to follow it.
+//! the role, the writes follow it without any change to the offers.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -19,7 +19,7 @@ use crate::wire::codec;
 
 /// The key of a node's own state that holds its [`Offer`].
 pub const OFFER_KEY: &str = "quorate/offer";
-/// The capacity of a node that has not said anything else.
+/// The capacity of a node that has not set one.
 pub const CAPACITY_DEFAULT: u16 = 100;
 /// The largest capacity.
 pub const CAPACITY_MAX: u16 = 1000;
@@ -33,8 +33,8 @@ pub struct Offer {
     pub datacenter: Option<Zone>,
     /// It wants no further requests, except under roles that it still holds.
     pub is_draining: bool,
-    /// The tables it has, each with the role whose holder owns it; without one, nobody writes it.
-    /// A name that ends in `*` stands for all that begin so.
+    /// The tables it has, each with the role whose holder owns it. A table without a role is
+    /// read-only. A name that ends in `*` matches all tables with that prefix.
     pub tables: BTreeMap<String, Option<RoleName>>,
 }
 
@@ -56,23 +56,23 @@ pub enum Change {
     Capacity(u16),
     /// Whether it wants no further requests.
     Draining(bool),
-    /// It has these tables under a role, and no others under it.
+    /// Replaces the tables that it offers under a role.
     Tables {
         /// The role whose holder owns them.
         role: Option<RoleName>,
-        /// Their names as statements write them.
+        /// The table names, as they appear in statements.
         names: Vec<String>,
     },
 }
 
 impl Offer {
-    /// The role that owns a table, if the node has the table. The longest name that fits decides.
+    /// The role that owns a table, if the node has the table. The longest matching name wins.
     #[must_use]
     pub fn find(&self, table: &str) -> Option<Option<&RoleName>> {
         lookup(&self.tables, table).map(Option::as_ref)
     }
 
-    /// How well the name that decides fits a table. The table's own name fits best.
+    /// How specific the best match for a table is. An exact name beats every prefix.
     pub(super) fn fit(&self, table: &str) -> Option<usize> {
         let prefixes = self.tables.keys().filter(|name| is_prefix(name, table));
         let exact = self.tables.contains_key(table).then_some(usize::MAX);
@@ -100,7 +100,7 @@ impl Offer {
         }
     }
 
-    /// Bytes that cannot be decoded stand for the default offer.
+    /// Bytes that cannot be decoded yield the default offer.
     pub(crate) fn decode(bytes: &[u8]) -> Offer {
         if bytes.len() > VALUE_BYTES_MAX {
             return Offer::default();
@@ -111,7 +111,7 @@ impl Offer {
     }
 }
 
-/// What `names` holds for a table: under its own name, or else under the longest `prefix*` of it.
+/// The entry of `names` for a table: under its own name, or else under the longest `prefix*` of it.
 pub(super) fn lookup<'a, T>(names: &'a BTreeMap<String, T>, table: &str) -> Option<&'a T> {
     names.get(table).or_else(|| {
         let fitting = names.iter().filter(|(name, _)| is_prefix(name, table));
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn longest_name_that_fits_a_table_decides_its_role() {
+    fn longest_matching_name_decides_the_role_of_a_table() {
         let role = |name| RoleName::new(name).unwrap();
         let mut offer = Offer::default();
         for (role, names) in [

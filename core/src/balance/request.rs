@@ -1,4 +1,4 @@
-//! What a request needs, and why nobody may do it.
+//! The routing requirements of a request, and the errors when no node meets them.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,26 +7,26 @@ use core::time::Duration;
 use crate::id::RoleName;
 use crate::transport::Priority;
 
-/// What a request needs. What it names is a hard filter: no other node gets the request, however
-/// few are left.
+/// The routing requirements of a request. Its role and tables are hard filters: a node that fails
+/// them never gets the request, however few nodes are left.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Request {
-    /// Only the holder of this role will do.
+    /// Only the holder of this role may serve the request.
     pub role: Option<RoleName>,
-    /// Tables that it reads: a node that has all of them.
+    /// Tables that it reads. It goes to a node that has all of them.
     pub reads: Vec<String>,
-    /// Tables that it changes: the node that owns all of them. The holder of `role` need only
-    /// serve them.
+    /// Tables that it changes. It goes to the node that owns all of them. The holder of `role` need
+    /// only serve them.
     pub writes: Vec<String>,
-    /// It may do anything: the node that owns everything there is.
+    /// The request may change any table, so it goes to the node that owns all tables.
     pub to_owner: bool,
-    /// A busy node does only the more urgent ones. `Critical` may use what is kept free of all
-    /// others.
+    /// A busy node gets only the more urgent requests. `Critical` requests ignore its load, and so
+    /// may use the headroom that the other priorities leave.
     pub priority: Priority,
-    /// What belongs together, such as the requests of one session: they go to the same node as
-    /// long as it may do them, until an hour has passed without one.
+    /// A key for related requests, such as those of one session. They go to the same node while it
+    /// may serve them. The key expires after an hour without a request.
     pub affinity: Option<u64>,
-    /// The row or object that it is about, so that a hot one is found.
+    /// The row or object that it accesses, for hot spot detection.
     pub key: Option<u64>,
     /// How long `request_to` waits for the reply, over all tries.
     pub timeout: Duration,
@@ -48,13 +48,13 @@ impl Default for Request {
 }
 
 impl Request {
-    /// Whether it names nothing that only some nodes have.
+    /// Whether any node may serve it.
     #[inline]
     pub(super) fn is_for_any(&self) -> bool {
         self.role.is_none() && self.reads.is_empty() && self.writes.is_empty() && !self.to_owner
     }
 
-    /// A request that only the holder of a role may do.
+    /// A request that only the holder of a role may serve.
     #[must_use]
     pub fn to_role(role: RoleName) -> Request {
         Request {
@@ -82,15 +82,15 @@ impl Request {
     }
 }
 
-/// Why no node may do a request.
+/// Why no node may serve a request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum NoTarget {
-    /// No node is known to be alive that does requests.
+    /// No node that serves requests is known to be alive.
     #[error("no node is known to be alive")]
     NoNode,
-    /// Nobody alive holds the role.
-    #[error("nobody alive holds the role `{role}`; ask again when `RoleChanged` tells who does")]
+    /// No live node holds the role.
+    #[error("no live node holds the role `{role}`; retry after the next `RoleChanged` event")]
     NoHolder {
         /// The role.
         role: RoleName,
@@ -102,7 +102,7 @@ pub enum NoTarget {
         table: String,
     },
     /// Nodes have the table, and no role owns it.
-    #[error("no role owns the table `{table}`: name one in `serve_tables` to have it changed")]
+    #[error("no role owns the table `{table}`: name a role in `serve_tables` to allow writes")]
     ReadOnlyTable {
         /// The table.
         table: String,
@@ -110,24 +110,22 @@ pub enum NoTarget {
     /// The tables are not on one node.
     #[error("no node has `{table}` together with the other tables of the request")]
     NotTogether {
-        /// The one that the node with the others lacks.
+        /// The table that is missing on the node with the other tables.
         table: String,
     },
-    /// What is changed, or may be, has more than one owner.
+    /// The tables that the request changes, or may change, have more than one owner.
     #[error(
         "more than one node owns what the request changes, or may change: send each part to its \
          own role"
     )]
     SeveralOwners,
-    /// Every node that could do it is being drained.
-    #[error("every node that could do it is being drained")]
+    /// Every eligible node is being drained.
+    #[error("every node that could serve the request is being drained")]
     Draining,
-    /// Every node that could do it is too busy for its priority, except those that keep failing.
-    #[error(
-        "every node that could do it is too busy for its priority; ask again in {retry_after:?}"
-    )]
+    /// Every eligible node is too busy for the request's priority, except those that keep failing.
+    #[error("every eligible node is too busy for the request's priority; retry in {retry_after:?}")]
     Overloaded {
-        /// When to ask again: by then their reports have expired.
+        /// When to retry: by then the nodes' load reports have expired.
         retry_after: Duration,
     },
 }

@@ -1,20 +1,20 @@
-//! The routing table as one node asks it: who may do a request, and which of them does it.
+//! One node's routing table: which nodes may serve a request, and which of them is picked.
 //!
-//! [`Routes::pick`] is a function of the table, the request, the time, what was measured of a few
-//! nodes, and the number of a turn. It runs in three steps:
+//! [`Routes::pick`] is a function of the table, the request, the time, the measurements of a few
+//! nodes, and a turn counter. It runs in three steps:
 //!
-//! 1. **Hard filters** name the group: the owner of what is changed, or the nodes that have what is
-//!    read and are not being drained. They always apply.
-//! 2. That number names two candidates of the group: the node whose turn it is, and a random rival.
-//!    The first does the request, unless the rival is clearly cheaper. So equal nodes get equal
-//!    shares, and the routers do not all rush to one node, as they would if each took the best of
-//!    all by what the nodes reported a second ago.
-//! 3. **Soft filters** (suspicion, failures, slow start, a busy node) make it draw again, a few
-//!    times, then in the next data centre. When that finds no node, they are dropped.
+//! 1. **Hard filters** select the group: the owner of the written tables, or the nodes that have
+//!    the read tables and are not being drained. They always apply.
+//! 2. The counter selects two candidates of the group: the node whose turn it is, and a random
+//!    rival. The first gets the request, unless the rival is clearly cheaper. So equal nodes get
+//!    equal shares, and the routers do not all rush to one node, as they would if each picked the
+//!    best node by load reports that are a second old.
+//! 3. **Soft filters** (suspicion, failures, slow start, a busy node) cause a few more draws, then
+//!    draws in the next data centre. If those find no node, the soft filters are dropped.
 //!
 //! Example: nine nodes, and it is n4's turn. It has 3 requests in flight that take 8 ms each; the
 //! rival n7 has 1 of 10 ms. The product of (3 + 1) and 8 is larger than that of (1 + 1) and 10: n7
-//! does it.
+//! gets the request.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -46,9 +46,10 @@ const SCAN_MAX: usize = 32;
 const MARGIN: i32 = 64;
 /// An affinity key moves only to a node that is four times cheaper (256 × log2).
 const MOVING_MARGIN: i32 = 512;
-/// Nodes whose latency differs from the mean by less than this factor take turns alike.
+/// Nodes whose latency differs from the mean by less than this factor (256 × log2) count as equally
+/// fast.
 const ALIKE: i32 = 256;
-/// How many tables of nodes that are gone a router remembers.
+/// A router remembers at most this many tables of nodes that are gone.
 const LOST_MAX: usize = 4096;
 
 /// Where the routing node is, and where its requests may go beyond that.
@@ -67,7 +68,7 @@ pub struct Routes<H> {
     viewpoint: Viewpoint,
     strategy: Strategy,
     weights: Weights,
-    /// A rival does the request if its cost is lower by more than this.
+    /// A rival gets the request if its cost is lower by more than this.
     margin: i32,
     /// The fast path applies: no node names tables, and a pick compares only two nodes.
     has_fast_path: bool,
@@ -78,30 +79,30 @@ pub struct Routes<H> {
     pub(super) nodes: Vec<Node<H>>,
     pub(super) any: Group,
     tables: BTreeMap<String, Table>,
-    /// The tables whose last node is gone, with their roles. No other owner stands in for it.
+    /// The tables whose last node is gone, with their roles. No other owner takes them over.
     lost: BTreeMap<String, RoleName>,
 }
 
 #[derive(Debug)]
 pub(super) struct Node<H> {
     pub(super) entry: Arc<Entry<H>>,
-    /// When its slow start is over.
+    /// When its slow start ends.
     warm_at: Time,
     distance: Distance,
     is_suspected: bool,
 }
 
-/// Nodes that may do the same requests, one tier for each data centre: the own one first. Under
-/// [`Strategy::LocalityAware`] its other zones follow as a tier of their own.
+/// Nodes that may serve the same requests, one tier for each data centre, the local one first.
+/// Under [`Strategy::LocalityAware`] its other zones follow as a tier of their own.
 type Group = Vec<Schedule>;
 
 /// The nodes that have a table.
 #[derive(Clone, Debug)]
 struct Table {
     owner: Owner,
-    /// All that have it but its owner.
+    /// All nodes that have it, except its owner.
     replicas: Group,
-    /// All that have it.
+    /// All nodes that have it.
     all: Group,
 }
 
@@ -109,7 +110,7 @@ struct Table {
 enum Owner {
     /// No role owns it.
     Nobody,
-    /// Nobody alive holds the role, or the holder does not have the table.
+    /// No live node holds the role, or the holder does not have the table.
     Missing(RoleName),
     Node(Holder),
 }
@@ -124,8 +125,8 @@ const OVERLOADED: NoTarget = NoTarget::Overloaded {
 /// A chosen node.
 #[derive(Debug)]
 pub struct Pick<'a, H> {
-    /// For a request that only one node may do: the epoch its holder must still hold the role
-    /// under.
+    /// If only a role's holder may serve the request: the epoch under which it must still hold the
+    /// role.
     pub epoch: Option<Epoch>,
     routes: &'a Routes<H>,
     drawn: Drawn,
@@ -157,7 +158,7 @@ impl<'a, H> Pick<'a, H> {
         self.routes.nodes[self.drawn[0]].entry.begin(now)
     }
 
-    /// Why this one: the candidates follow from the table and the turn.
+    /// Explains the choice. The table and the turn determine the candidates.
     #[must_use]
     pub fn explain(&self) -> Choice {
         let [chosen, rival] = self.drawn;
@@ -172,7 +173,7 @@ impl<'a, H> Pick<'a, H> {
     }
 }
 
-/// What a choice depends on beside the table.
+/// The inputs of a choice other than the table.
 #[derive(Clone, Copy, Debug)]
 struct PickContext {
     now: Time,
@@ -214,8 +215,8 @@ impl<H> Routes<H> {
         }
     }
 
-    /// The next table: what was measured of the nodes that stay is kept. `strategy` is this node's
-    /// own choice; without one, the cluster's counts.
+    /// Builds the next table, and keeps the measurements of the nodes that remain. `strategy`
+    /// overrides the cluster's strategy on this node.
     #[must_use]
     pub fn next(
         &self,
@@ -299,7 +300,7 @@ impl<H> Routes<H> {
         }
     }
 
-    /// The facts that this table was made of.
+    /// The snapshot that this table was built from.
     #[must_use]
     pub fn snapshot(&self) -> &Arc<Snapshot> {
         &self.snapshot
@@ -322,10 +323,10 @@ impl<H> Routes<H> {
     }
 }
 
-// ---- Who may do what ----
+// ---- Which nodes may serve a request ----
 
 impl<H> Routes<H> {
-    /// Those of these nodes that do not drain, by data centre.
+    /// Groups these nodes by data centre, and omits those that drain.
     fn group(&self, indices: impl Iterator<Item = usize>) -> Group {
         let targets = self.snapshot.targets();
         let mut by_datacenter: BTreeMap<(usize, Option<&Zone>), Vec<usize>> = BTreeMap::new();
@@ -383,12 +384,12 @@ impl<H> Routes<H> {
         })
     }
 
-    /// Every node of a zone sends its requests. The own zone does as much of them as its share of
-    /// the capacity allows; the zones that have capacity to spare get the rest.
+    /// Assumes that every node sends requests. The local zone serves as many of its own as its
+    /// share of the capacity allows; the zones that have capacity to spare get the rest.
     ///
-    /// Example: zones a and b have two nodes each, and one of b is being drained, but its host goes
-    /// on sending requests. b has a third of the capacity for half of the requests, so it does two
-    /// thirds of its own; the rest goes to a.
+    /// Example: zones a and b have two nodes each, and one of b is being drained, but its host
+    /// keeps sending requests. b has a third of the capacity for half of the requests, so it serves
+    /// two thirds of its own; the rest goes to a.
     fn by_zone(&self, indices: &[usize]) -> Schedule {
         const WHOLE: u64 = 10_000;
         let targets = self.snapshot.targets();
@@ -427,8 +428,8 @@ impl<H> Routes<H> {
         turns
     }
 
-    /// Who has which table. A name that ends in `*` has a row of its own: for tables that no other
-    /// row names.
+    /// Maps each table to the nodes that have it. A name that ends in `*` has a row of its own: for
+    /// tables that no other row names.
     fn index_tables(&self) -> BTreeMap<String, Table> {
         let targets = self.snapshot.targets();
         let names = targets.iter().flat_map(|target| target.offer.tables.keys());
@@ -447,8 +448,8 @@ impl<H> Routes<H> {
         rows.into_iter().map(table).collect()
     }
 
-    /// Finds the owner of a table among the nodes that offer it: of the roles under which the
-    /// longest name fits it, the holder of the latest epoch.
+    /// Finds the owner of a table among the nodes that offer it: it takes the roles with the
+    /// longest matching name, and picks the holder with the latest epoch.
     fn index_table(&self, name: &str, indices: &BTreeSet<usize>) -> Table {
         let targets = self.snapshot.targets();
         let offered = |index: &usize| Some((*index, targets[*index].offer.find(name)?));
@@ -530,7 +531,7 @@ impl<H> Routes<H> {
         found.ok_or_else(|| NoTarget::NoHolder { role: role.clone() })
     }
 
-    /// The only node that may do a request, if there is only one.
+    /// The only node that may serve a request, if there is only one.
     fn owner(&self, request: &Request) -> Result<Option<Holder>, NoTarget> {
         if let Some(role) = &request.role {
             return self.holder(role).map(Some);
@@ -588,7 +589,7 @@ impl<H> Routes<H> {
     }
 }
 
-// ---- Which of them does it ----
+// ---- Which of them is picked ----
 
 impl<H> Routes<H> {
     /// Chooses the node for a request. Raise `turn` by one for each call, so that the nodes rotate.
@@ -600,8 +601,8 @@ impl<H> Routes<H> {
         self.pick_excluding(request, now, turn, None, false)
     }
 
-    /// The same, for a request that the `tried` nodes have failed to serve. If its table or key
-    /// `is_hot`, all nodes that have the table take part, the owner too.
+    /// Like [`pick`](Self::pick), for a request that the `tried` nodes have failed to serve. If its
+    /// table or key `is_hot`, all nodes that have the table are candidates, including the owner.
     ///
     /// # Errors
     /// [`NoTarget`] says why there is none.
@@ -630,8 +631,8 @@ impl<H> Routes<H> {
         self.pick_slow(request, context(tried), is_hot)
     }
 
-    /// The fast path: any node may do the request, few requests are in flight, and
-    /// nothing speaks against the cheaper node.
+    /// The fast path: any node may serve the request, few requests are in flight, and no soft
+    /// filter applies to either candidate.
     #[inline(always)]
     fn pick_fast(&self, now: Time, turn: u64) -> Option<Drawn> {
         let [first, rival] = self.any.first()?.draw(turn);
@@ -648,7 +649,7 @@ impl<H> Routes<H> {
         })
     }
 
-    /// The slow path: only some nodes may do the request, or a soft filter may apply.
+    /// The slow path: only some nodes may serve the request, or a soft filter may apply.
     #[inline(never)]
     fn pick_slow(
         &self,
@@ -716,10 +717,10 @@ impl<H> Routes<H> {
         }
     }
 
-    /// Chooses the node that has done the earlier requests of the same affinity, if it still may,
-    /// nothing speaks against it, and the choice of another one would not be cheaper by far: after
-    /// a rolling restart the node that came back last would otherwise never get a session. What has
-    /// spilled to another data centre returns as soon as a node of the own one is fit.
+    /// Chooses `peer`, which served earlier requests with the same affinity key, if it is still
+    /// eligible, is fit or in its slow start, and the usual pick is not much cheaper. Without the
+    /// last condition, the node that returns last from a rolling restart would never get a session.
+    /// A key that has spilled to another data centre returns as soon as a local node is fit.
     #[must_use]
     pub fn pick_sticky(
         &self,
@@ -891,7 +892,7 @@ impl<H> Routes<H> {
         }
     }
 
-    /// What speaks against a node.
+    /// The most severe soft filter that applies to a node.
     fn verdict(&self, index: usize, context: &PickContext) -> Verdict {
         let node = &self.nodes[index];
         let is_tried =
@@ -913,7 +914,7 @@ impl<H> Routes<H> {
     }
 }
 
-/// In its slow start a node takes as many of its turns as time has passed, and at least a tenth.
+/// In its slow start a node takes a share of its turns that grows linearly, at least a tenth.
 #[cold]
 fn is_warm_enough(warm_at: Time, context: &PickContext) -> bool {
     let left = warm_at.since(context.now).as_millis();

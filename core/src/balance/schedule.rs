@@ -1,4 +1,4 @@
-//! Nodes that take turns: each as often as its weight says, and evenly spread.
+//! Weighted round robin: each node gets turns in proportion to its weight, evenly spread.
 //!
 //! Example: a, b and c weigh 1, 1 and 2. There are four turns: a has position 0, b has 1, c has 2
 //! and 3. Strides of 3 through the positions give the order: 0, 3, 2, 1, which is a, c, c, b. It
@@ -48,7 +48,7 @@ impl Schedule {
         }
     }
 
-    /// The same, with a function that gives the weight of each node.
+    /// Like `new`, with a function that returns the weight of each node.
     pub(super) fn weighted(indices: &[usize], weight: impl Fn(usize) -> u64) -> Schedule {
         let weighted = |&index| (index, u32::try_from(weight(index)).unwrap_or(u32::MAX));
         Schedule::new(indices.iter().map(weighted))
@@ -92,7 +92,7 @@ impl Schedule {
         after.iter().chain(before).map(|index| *index as usize)
     }
 
-    /// Whose turn it is.
+    /// The node whose turn it is.
     #[inline]
     pub(super) fn turn(&self, number: u64) -> usize {
         self.index(self.fraction(number))
@@ -112,7 +112,7 @@ impl Schedule {
     }
 }
 
-/// Gives each node as many positions as it weighs, and steps through them.
+/// Gives each node as many positions as its share, and steps through them.
 fn spread(indices: &[u32], shares: impl Iterator<Item = u64>) -> Vec<u32> {
     let shares = indices.iter().zip(shares);
     let positions = shares.flat_map(|(index, share)| (0..share).map(|_| *index));

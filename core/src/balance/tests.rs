@@ -1,4 +1,4 @@
-//! Who may do a request, and which of them does it.
+//! Which nodes may serve a request, and which of them is picked.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -193,7 +193,7 @@ impl Table {
         shares
     }
 
-    /// A request that this node has done in so long.
+    /// Records a request that this node served with the given latency.
     fn done(&self, node: u64, took: Duration, report: Option<Report>) {
         let begun = self.begin_at(node);
         begun.done(self.now + took, report);
@@ -490,7 +490,7 @@ fn restarted_node_begins_with_nothing_in_flight() {
     assert_eq!(
         counts(&table),
         [0, 0],
-        "what the old boot had does not count off the new one"
+        "requests of the old boot are not subtracted from the new one"
     );
 }
 
@@ -536,7 +536,7 @@ fn writes_follow_the_role_and_reads_go_to_the_others() {
     assert_eq!(
         table.picked(&unnamed, 0),
         Ok(2),
-        "what nobody has named is the owner's"
+        "a table that no node offers goes to the owner"
     );
     let hot = table.routes.pick_excluding(&read, table.now, 0, None, true);
     assert!(hot.is_ok());
@@ -766,7 +766,7 @@ fn turns_follow_the_speed_of_nodes_that_differ_by_more_than_twice() {
 }
 
 #[test]
-fn drained_node_gets_only_what_its_roles_demand() {
+fn drained_node_gets_only_requests_for_its_roles() {
     let mut table = Table::of(2);
     table.learn([
         offered(1, [Change::Draining(true)]),
@@ -785,7 +785,7 @@ fn drained_node_gets_only_what_its_roles_demand() {
 }
 
 #[test]
-fn busy_nodes_do_only_what_is_urgent() {
+fn busy_nodes_get_only_urgent_requests() {
     let mut table = Table::of(2);
     let busy = |permille| {
         Some(Report {
@@ -807,7 +807,7 @@ fn busy_nodes_do_only_what_is_urgent() {
     table.now = table.now + Duration::from_secs(2);
     assert!(
         table.pick(&ANY(), 0).is_ok(),
-        "what it said is too old to keep it idle"
+        "its report is too old to keep it idle"
     );
 }
 
@@ -859,7 +859,7 @@ fn busy_node_is_asked_again_when_its_report_is_old() {
 }
 
 #[test]
-fn requests_leave_their_data_centre_only_when_nobody_in_it_fits() {
+fn requests_leave_their_data_centre_only_when_no_local_node_is_fit() {
     let datacenters = ["fra", "ams", "iad"].map(|name| Zone::new(name).unwrap());
     let viewpoint = Viewpoint {
         zone: None,
@@ -1053,7 +1053,7 @@ fn offers_are_kept_while_gossip_keeps_them() {
     assert_eq!(
         capacity(&table),
         200,
-        "said before it was known to be alive"
+        "offered before it was known to be alive"
     );
     table.learn([gone(peer(3)), alive(peer(3), None)]);
     assert_eq!(capacity(&table), 200, "declared dead by mistake");
@@ -1084,7 +1084,7 @@ fn latencies_are_measured_to_a_few_percent() {
 fn lone_node_is_asked_however_often_it_fails() {
     let table = Table::of(1);
     for word in 0..100 {
-        let pick = table.pick(&ANY(), word).expect("nobody else is left");
+        let pick = table.pick(&ANY(), word).expect("no other node is left");
         pick.begin(table.now).failed(table.now);
     }
 }

@@ -25,7 +25,8 @@ const HOLDER: u64 = 0xffff << 48;
 const SHARED: u64 = 1 << 47;
 /// The bits of an id that number it within a pool.
 const SLOT: u64 = 0xffff;
-/// Ids that wait for their entries. More would crowd other clients out of the dedup table.
+/// Ids that may be reserved until their entries are applied. More would crowd other clients out of
+/// the dedup table.
 const RESERVED_MAX: usize = 256;
 
 /// The number of an id within its pool.
@@ -39,7 +40,7 @@ pub(super) fn holder_of(client: ClientId) -> u64 {
 }
 
 /// The id that stands for the whole pool of an id: that with the number 0, which no proposal uses.
-/// `None` for an id that is no node's.
+/// `None` for an id that does not belong to a node.
 pub(super) fn pool_of(client: ClientId) -> Option<ClientId> {
     let is_of_node = holder_of(client) != 0 && client.0 & OUTSIDE == 0;
     is_of_node.then_some(ClientId(client.0 & !SLOT))
@@ -75,7 +76,7 @@ pub fn demotion_request(node: NodeId, token: u64) -> (ClientId, RequestId) {
 }
 
 /// The id under which a client outside of the cluster repeats its requests, through any node.
-/// `nonce` is its own random number; nobody else finds another `holder` with the same id by chance.
+/// `nonce` is its own random number; another `holder` does not get the same id by chance.
 #[must_use]
 pub fn outside_client(holder: &str, nonce: u64) -> ClientId {
     let name = xxh3_of(0, holder.as_bytes());

@@ -31,7 +31,7 @@ pub const VALUE_MAX: usize = 16 * 1024;
 pub struct Envelope {
     /// The client that asks.
     pub client: ClientId,
-    /// Which of its requests. A retry repeats the number, also when it names a newer epoch.
+    /// The number of the request. A retry repeats the number, also when it names a newer epoch.
     pub request: RequestId,
     /// The change that the client asks for.
     pub command: Command,
@@ -46,7 +46,7 @@ const MACHINE: u32 = 10;
 const APPLY: u32 = 0;
 
 impl Envelope {
-    /// Something for [`Envelope::read_entry`] to overwrite.
+    /// A placeholder for [`Envelope::read_entry`] to overwrite.
     pub(crate) const BLANK: Envelope = Envelope {
         client: ClientId(0),
         request: RequestId(0),
@@ -71,7 +71,8 @@ impl Envelope {
         envelope.read_entry(data).map(|()| envelope)
     }
 
-    /// Decodes the data of a log entry in place; after an error the envelope means nothing.
+    /// Decodes the data of a log entry in place; after an error the envelope's content is
+    /// unspecified.
     ///
     /// The two frequent commands end with bytes of the host, up to a megabyte. Those are shared
     /// with the entry, so no node copies them. A write after a write also reuses the buffer of the
@@ -158,7 +159,8 @@ pub enum Command {
     },
     /// Change nothing: tells the proposer that everything before is applied.
     Barrier,
-    /// Change the voters. Done when the change is over; the leader checks it before it is appended.
+    /// Change the voters. Answered when the change is complete; the leader checks it before it is
+    /// appended.
     ChangeVoters(VoterChange),
     /// Remove a node from the cluster until it is admitted again. A voter is demoted first; where
     /// the voters change only by hand, the leader refuses the removal.
@@ -174,7 +176,7 @@ pub enum Command {
     /// Change the voters even if the leader reaches no majority of the new ones. The cluster then
     /// commits nothing until they are back.
     ForceVoters(VoterChange),
-    /// Demote a voter, because its log is lost. Done when the node has no vote.
+    /// Demote a voter, because its log is lost. Answered when the node has no vote.
     DemoteVoter {
         /// The voter that is being rebuilt.
         node: NodeId,
@@ -187,7 +189,8 @@ pub enum Command {
     },
     /// Pass a command to a state machine of the host, on every node.
     Machine(MachineCommand),
-    /// Distribute requests in this way, on every node that has not chosen another one for itself.
+    /// Distribute requests by this strategy, on every node that has not chosen another one for
+    /// itself.
     SetStrategy(Strategy),
     /// Decide about transactions.
     Transactions(TransactionCommand),
@@ -195,13 +198,13 @@ pub enum Command {
     Sessions(SessionCommand),
     /// Change placement: add a role, pause, drain a node, or run a rolling restart.
     Placement(PlacementCommand),
-    /// Begin another generation of the cluster, with other voters. Nobody proposes this: it is
-    /// written into the log of a stopped node, as `durable::recovery` says.
+    /// Begin another generation of the cluster, with other voters. This is never proposed: it is
+    /// written into the log of a stopped node; see `durable::recovery`.
     Recover {
         /// The new generation, higher than all before it.
         generation: Generation,
     },
-    /// Begin the cluster. Nobody proposes this: the first leader writes it as the first entry.
+    /// Begin the cluster. This is never proposed: the first leader writes it as the first entry.
     Bootstrap {
         /// Identifies this log and all its copies.
         id: BootstrapId,
@@ -226,7 +229,8 @@ pub enum Command {
 impl Command {
     /// Whether the command manages the cluster. It then has extra room at its proposer and at the
     /// leader, because the host's commands may fill the normal room, or wait for it. Each command
-    /// that changes a role or a lease must be one: a renewal may skip the others (`raft::reads`).
+    /// that changes a role or a lease must be internal, because a lease renewal may skip all other
+    /// commands (`raft::reads`).
     pub(crate) fn is_internal(&self) -> bool {
         match self {
             Command::GrantRole { .. }
@@ -312,7 +316,7 @@ impl Command {
     /// Checks what can be checked without the state.
     ///
     /// # Errors
-    /// [`Refused::OutOfBounds`], as applying it would find.
+    /// [`Refused::OutOfBounds`], which applying the command would also return.
     #[inline]
     pub fn check(&self) -> Result<(), Refused> {
         let fits = match self {
@@ -375,7 +379,7 @@ pub enum Effect {
     },
     /// The barrier was applied, or the cluster is bootstrapped or recovered.
     NoOp,
-    /// The voters are changed, and the change is over.
+    /// The voters are changed, and the change is complete.
     VotersChanged,
     /// The node is removed, by this entry or by an earlier one.
     Removed {
@@ -388,10 +392,10 @@ pub enum Effect {
     VoterDemoted,
     /// The feature level is in force.
     LevelRaised,
-    /// The state machine of the host has the command, or gets it, on every node. What it replies is
-    /// not part of the log.
+    /// The command is committed, and every node passes it to the host's state machine. The
+    /// machine's reply is not part of the log.
     MachineCommandCommitted,
-    /// Requests are distributed in this way from this entry on.
+    /// Requests are distributed by the new strategy from this entry on.
     StrategySet,
     /// The result of a [`Command::Transactions`].
     Transactions(TransactionEffect),
@@ -405,13 +409,13 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refused {
-    /// The role's epoch is another one: the proposer acted on an old view, or was fenced. It may
+    /// The role has a different epoch: the proposer acted on an old view, or was fenced. It may
     /// retry under the epoch in force with the same request number.
     #[error(fmt = fmt_stale_epoch)]
     StaleEpoch {
         /// The epoch in force.
         current: Epoch,
-        /// Who holds the role under it.
+        /// The node that holds the role under that epoch.
         holder: Option<NodeId>,
     },
     /// No such role was ever granted.
@@ -425,16 +429,16 @@ pub enum Refused {
          {VOTERS_MAX} nodes, none of them both"
     )]
     OutOfBounds,
-    /// The control state holds as many roles, registers or state machines as it may.
+    /// The control state holds its maximum of roles, registers or state machines.
     #[error("the control state is full")]
     Full,
-    /// This request is older than the client's last one, whose answer alone is remembered; or
-    /// another command came under the same number.
+    /// This request is older than the client's last one, and only the last answer is remembered; or
+    /// another command was sent under the same number.
     #[error("the client has made a newer request since, or another one under the same number")]
     Superseded,
     /// The leader does not change the voters; it appended nothing for this try. A node forwards a
-    /// proposal again while it waits for the answer, and the leader judges each copy by itself. So
-    /// after a slow answer a later copy may still be accepted: look at the voters.
+    /// proposal again while it waits for the answer, and the leader checks each copy independently.
+    /// So after a slow answer a later copy may still be accepted: check the current voters.
     #[error("the voters are not changed: {0}")]
     Voters(ChangeRefused),
     /// The node to remove votes, and the voters change only by hand here: change them first.
@@ -448,11 +452,10 @@ pub enum Refused {
         /// The removed node that the change would add.
         node: NodeId,
     },
-    /// Too much waits to be committed at the leader; nothing was appended. Hosts are answered
-    /// `Busy` instead.
+    /// The leader has too many uncommitted entries, and appended nothing. Hosts get `Busy` instead.
     #[error("too much waits to be committed")]
     Backlog,
-    /// The feature level stays what it is.
+    /// The feature level is not raised.
     #[error("the feature level is not raised: {0}")]
     Level(RaiseRefused),
     /// Only voters may propose this, and the proposing node does not vote: see [`may_propose`].
@@ -464,7 +467,7 @@ pub enum Refused {
          {leader}"
     )]
     NeedsVoter {
-        /// Who leads, and can be asked.
+        /// The leader, which can propose the command instead.
         leader: NodeId,
     },
     /// Another rolling restart runs: wait for its end, or cancel it.
@@ -479,7 +482,7 @@ pub enum Refused {
     /// `Bootstrap` or `Recover` was proposed to a running cluster.
     #[error("a running cluster cannot be bootstrapped or recovered: stop its nodes first")]
     ClusterIsRunning,
-    /// The register has another version than a [`Command::WriteIf`] expects: read it again.
+    /// The register does not have the version that a [`Command::WriteIf`] expects: read it again.
     #[error("the register has version {current}, not the expected one")]
     OtherVersion {
         /// Its version; 0 if it was never written.

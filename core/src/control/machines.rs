@@ -1,5 +1,5 @@
-//! Commands for the state machines of the host: the log gives them their place, and makes each take
-//! effect once. Only the host knows what they do, so the control state keeps only the names of the
+//! Commands for the state machines of the host: the log orders them, and makes each take effect
+//! once. Only the host knows what they do, so the control state keeps only the names of the
 //! machines.
 //!
 //! An example: n2 proposes "create table t" for the machine `catalog`. The leader appends it as
@@ -24,17 +24,17 @@ pub struct MachineCommand {
     pub machine: MachineName,
     /// The command takes effect only while the role has this epoch.
     pub guard: Option<Guard>,
-    /// What it is to do.
+    /// The operation to perform.
     pub operation: MachineOperation,
 }
 
-/// What a state machine of the host is to do.
+/// An operation of a state machine of the host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MachineOperation {
     /// Apply these commands of the host, one after the other; together at most
     /// [`MACHINE_COMMAND_MAX`] bytes. See `replicated` for their encoding.
     Apply(Payload),
-    /// Compare its replies with those of the node that asks for it.
+    /// Compare the checksum of its replies with that of the proposing node.
     Check {
         /// The entry before those that are compared.
         from: LogIndex,
@@ -43,7 +43,7 @@ pub enum MachineOperation {
     },
 }
 
-/// A role is held under this epoch.
+/// A condition for a command: a role is held under this epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Guard {
     /// The role that the proposer acts for.

@@ -17,7 +17,7 @@ pub enum Message {
     Forward(Forward),
     /// "This is its outcome."
     Answer(Answer),
-    /// "I have no leader: do I reject one?"
+    /// "I have no leader: am I rejecting a voter by mistake?"
     AdmissionQuery(AdmissionQuery),
     /// "These voters are not removed."
     AdmissionInfo(AdmissionInfo),
@@ -57,7 +57,7 @@ pub struct Answer {
     pub epoch: Epoch,
     /// The index of its entry; 0 when the leader refused to append it.
     pub index: LogIndex,
-    /// What it did.
+    /// Its effect, or why it was refused.
     pub outcome: Outcome,
 }
 

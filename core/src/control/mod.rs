@@ -9,13 +9,14 @@
 //! A client whose write is refused for its epoch retries it under the next one, with the same
 //! request number. Such tries are kept apart by their epochs. Example: request 7 is proposed under
 //! epoch 5 by n1 and then under epoch 9 by n2. The leader appends both, the first is refused, and
-//! that refusal answers n1 alone; n2 goes on waiting until its own try is applied.
+//! that refusal answers n1 alone; n2 keeps waiting until its own try is applied.
 //!
-//! A leader also makes internal proposals: the placement of roles, changes of the voters. Nobody
-//! waits for their answer. It drops them when it steps down, since the next leader makes its own.
+//! A leader also makes internal proposals: the placement of roles, changes of the voters. No caller
+//! waits for their answer. The leader drops them when it steps down, since the next leader makes
+//! its own.
 //!
 //! * I1: every proposal is answered exactly once: applied, or `Unknown` after its timeout.
-//! * I2: an answer tells what the log says, never that something was merely appended.
+//! * I2: an answer reports the outcome of a committed entry, never of one that is merely appended.
 //!
 //! Deliberately absent: reads through the log.
 
@@ -69,7 +70,7 @@ use command::Key;
 use pending::{Pending, Proposal};
 use placement::{LEASE_DEFAULT, LEASE_MAX};
 
-/// Forwarded proposals a leader works on at a time; beyond that it stays silent and is asked again.
+/// Forwarded proposals a leader works on at a time; it ignores further ones until they are resent.
 const FORWARDED_MAX: usize = 16 * 1024;
 
 /// Extra room for internal commands. The proposals that fill the normal room may wait for a role,
@@ -95,8 +96,8 @@ settings! {
         /// Proposals of this node that may wait at a time.
         proposals_max: usize = 4096; 1 => 65_535;
         /// How long this node may act on a role after it last asked whether it still holds it. An
-        /// exclusive role moves when its holder has not asked for its lease and a tenth. Shorter
-        /// moves it sooner, and a holder that is only slow loses it sooner. Nodes may differ in it.
+        /// exclusive role moves when its holder has not asked for 1.1 times its lease. A shorter
+        /// lease moves it sooner, also from a holder that is only slow. Nodes may differ in it.
         role_lease: Duration = LEASE_DEFAULT, wan secs(10); ms(200) => LEASE_MAX;
     }
 }
@@ -116,8 +117,8 @@ pub enum Input {
         /// The command.
         command: Command,
     },
-    /// An internal proposal of the leader. Nobody waits for an answer, and the leader drops it when
-    /// it steps down.
+    /// An internal proposal of the leader. It gets no reply, and the leader drops it when it steps
+    /// down.
     InternalProposal(Command),
     /// A message of another node.
     Received {
@@ -126,7 +127,7 @@ pub enum Input {
         /// Decoded, but not validated yet.
         message: Message,
     },
-    /// Who leads, as far as is known.
+    /// The leader has changed; `None` if no leader is known.
     Leader(Option<NodeId>),
     /// Raft could not append this now; its proposer repeats it.
     NotAppended(Arc<Envelope>),
@@ -137,11 +138,11 @@ pub enum Input {
         /// The reason.
         refused: Refused,
     },
-    /// A snapshot of the leader takes the place of the state.
+    /// A snapshot of the leader replaces the state.
     Restored(Box<State>),
 }
 
-/// What the control plane wants done, and the facts it has established.
+/// The outputs of the control plane: actions to perform, and changes of the state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
     /// Append to the log; this node believes that it leads. The entry may never commit.
@@ -185,13 +186,13 @@ pub enum Output {
     RemovedChanged,
     /// This feature level is in force from here on.
     LevelRaised(Level),
-    /// Requests are distributed in this way from here on.
+    /// The strategy for distributing requests has been set.
     StrategySet,
     /// These buckets of sessions have another placement, or the cluster holds sessions now.
     BucketsChanged(Vec<(u16, Bucket)>),
-    /// These processes commit transactions under no earlier epochs than these.
+    /// Coordinators, each with the least epoch under which it can still commit transactions.
     Coordinators(Vec<(Peer, Epoch)>),
-    /// What the log says about placement has changed.
+    /// The placement state has changed.
     PlacementChanged,
 }
 
@@ -239,8 +240,8 @@ pub struct Control {
     forward_timer: Timer,
     /// The latest `give_up_at` of the proposals that were answered in turn since that timer fired.
     answered_up_to: Option<Time>,
-    /// What else this leader has appended and not yet applied, who waits for it, and for which
-    /// command.
+    /// The other proposals that this leader has appended and not yet applied, each with the node
+    /// that waits for its answer.
     forwarded: BTreeMap<Key, (NodeId, Arc<Envelope>)>,
     stats: Stats,
 }
@@ -303,8 +304,8 @@ impl Control {
         }
     }
 
-    /// Applies the next committed entry; `None` for one without a command. This is no [`Input`]:
-    /// the entry stays where it is.
+    /// Applies the next committed entry; `None` for one without a command. This is not an
+    /// [`Input`], so that the entry is only borrowed.
     pub fn apply(&mut self, entry: LogIndex, envelope: Option<&Envelope>, out: &mut Vec<Output>) {
         let Some(envelope) = envelope else {
             return self.state.skip(entry);
@@ -323,7 +324,7 @@ impl Control {
             out.push(Output::Coordinators([(process, epoch)].into()));
         }
         if self.pending.len() == 0 && self.forwarded.is_empty() {
-            // Nobody waits here, as usual on a follower.
+            // No proposal is pending here, as usual on a follower.
             return;
         }
         if let Command::Placement(PlacementCommand::Pause { .. }) = envelope.command {
@@ -343,7 +344,7 @@ impl Control {
         }
     }
 
-    /// When to be stepped next.
+    /// When the next [`Input::Tick`] is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         let why = Wake::Proposal;
@@ -477,8 +478,8 @@ impl Control {
     /// Repeats the unanswered proposals to the leader.
     ///
     /// While only older proposals are being answered, a proposal waits in a queue and is not lost,
-    /// so its backoff stands still (compare RFC 6298 §5.3). Otherwise the copies would keep that
-    /// queue full long after the stall that began it.
+    /// so its backoff does not advance (compare RFC 6298 §5.3). Otherwise the copies would keep
+    /// that queue full long after the stall that began it.
     fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
         let answered_up_to = self.answered_up_to.take();
         let mut pending = core::mem::take(&mut self.pending);
@@ -521,9 +522,9 @@ impl Control {
         }
     }
 
-    /// Only a leader appends; any other node ignores the proposal, and its proposer repeats it.
-    /// What is done already need not be appended again, and a change of the voters must not be: it
-    /// would take effect before the dedup table is asked.
+    /// Only a leader appends; any other node ignores the proposal, and its proposer repeats it. An
+    /// applied request need not be appended again, and a change of the voters must not be: it would
+    /// take effect before the dedup table is checked.
     fn on_forward(&mut self, proposer: NodeId, envelope: Arc<Envelope>, out: &mut Vec<Output>) {
         if self.leader != Some(self.me) {
             return;
@@ -691,9 +692,10 @@ impl Control {
         }
     }
 
-    /// The leader's answer to an own proposal. A rejection is certain only if the proposal was
-    /// forwarded once: otherwise another leader may have appended it. In that case the node waits
-    /// until there is room, and gives up what this leader will never append.
+    /// Handles the leader's answer to a proposal of this node. A rejection is certain only if the
+    /// proposal was forwarded once: otherwise another leader may have appended it. In that case the
+    /// node waits until there is room, or reports `Unknown` if this leader will never append the
+    /// proposal.
     fn on_leader_answer(&mut self, key: Key, applied: Applied, out: &mut Vec<Output>) {
         let is_certain = self.pending.get(key).is_some_and(|it| it.tries == 1);
         let result = match applied.outcome {
@@ -719,8 +721,9 @@ impl Control {
 
     /// Answers the tickets of a proposal that has left `pending`.
     fn reply(&mut self, proposal: &Proposal, mut result: &ProposalResult, out: &mut Vec<Output>) {
-        // The host's machine replies when this node has the entry. A snapshot may bring it, and
-        // holds only the last reply of each client. So the pool reserves the id until then.
+        // The host's machine replies when this node has the entry. The entry may arrive in a
+        // snapshot, which holds only the last reply of each client. So the pool reserves the id
+        // until then.
         let awaited = match result {
             ProposalResult::Applied(Applied {
                 index,
@@ -1104,7 +1107,7 @@ mod tests {
         let answered = [Output::Send { to: OTHER, message }];
         assert_eq!(commit(&mut control, 3, &envelope(1)), answered);
         let again = step(&mut control, 4, forward(1));
-        assert_eq!(again, answered, "what is done is not appended again");
+        assert_eq!(again, answered, "it is not appended again");
         step(&mut control, 4, forward(2));
         assert_eq!(
             step(&mut control, 5, Input::NotAppended(envelope(2).into())),
@@ -1210,7 +1213,7 @@ mod tests {
             }),
         };
         step(&mut control, 0, propose(1, 1));
-        assert_eq!(step(&mut control, 0, answer(2)), [], "nobody was asked");
+        assert_eq!(step(&mut control, 0, answer(2)), [], "never forwarded");
         step(&mut control, 1, Input::Leader(Some(OTHER)));
         assert_eq!(step(&mut control, 2, answer(3)), []);
         step(&mut control, 3, Input::Leader(None));
@@ -1563,7 +1566,7 @@ mod tests {
         assert_eq!(given.len(), 1);
         assert_eq!(propose_internally(&mut control, 3), [], "it waits already");
         let out = step(&mut control, 4, Input::Leader(Some(OTHER)));
-        assert_eq!(out, [], "not handed over, and nobody is answered");
+        assert_eq!(out, [], "not forwarded, and no reply");
         assert_eq!(control.deadline(), None);
         step(&mut control, 5, Input::Leader(Some(ME)));
         let again = propose_internally(&mut control, 6);
@@ -1582,7 +1585,7 @@ mod tests {
     }
 
     #[test]
-    fn internal_proposal_is_appended_though_as_many_others_wait_as_may() {
+    fn internal_proposal_is_appended_though_proposals_max_is_reached() {
         let mut control = control();
         step(&mut control, 0, Input::Leader(Some(ME)));
         for ticket in 1..=3 {

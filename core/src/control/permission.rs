@@ -1,23 +1,23 @@
 //! What a member without a vote may propose.
 //!
 //! Voters decide together about everything, so each of them may propose everything. Any node with a
-//! certificate can become a member. So a member may only propose what changes nothing, what an
-//! epoch fences, what the host judges by itself, and what concerns itself:
+//! certificate can become a member. So a member may only propose commands that change nothing, that
+//! an epoch fences, that the host validates, or that concern the member itself:
 //!
 //! | command | voter | other member |
 //! |---|---|---|
 //! | `Barrier`, `Write`, `WriteIf`, `Machine` with commands of the host | yes | yes |
-//! | `Machine` with a checksum, which halts what differs | yes | no |
+//! | `Machine` with a checksum, which halts a replica that differs | yes | no |
 //! | `ReleaseRole` | yes | a role that it holds |
 //! | `ChangeVoters` | yes | the removal of its own vote |
 //! | `DemoteVoter`, `RemoveNode`, `Drain`, `EndDrain`, `SetLease` | yes | itself |
 //! | `GrantRole`, `ForceVoters`, `AdmitNode`, `RaiseLevel`, `SetStrategy` | yes | no |
 //! | any other `Placement` | yes | no |
-//! | `Transactions` | yes | as their coordinator; to ask for some of them |
+//! | `Transactions` | yes | as their coordinator; to resolve some, without closing the epoch |
 //! | `Sessions` | yes | to start them; to hand over its own buckets |
 //! | `Recover` | no | no |
 //!
-//! The leader judges each proposal that reaches it from another node, before it is appended.
+//! The leader checks each proposal that reaches it from another node, before it is appended.
 
 use super::{
     Command, MachineOperation, PlacementCommand, SessionCommand, State, TransactionCommand,

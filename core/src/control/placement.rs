@@ -1,8 +1,8 @@
-//! What the log says about where roles and leadership belong, beside who holds which role: roles
-//! created at run time, leases, a pause, nodes that drain, and the plan of a rolling restart.
+//! The replicated state that guides the placement of roles and leadership: roles created at run
+//! time, leases, a pause, nodes that drain, and the plan of a rolling restart.
 //!
-//! Apply reads no clock. Whatever takes time (a pause, the lease of an exclusive role, a node that
-//! restarts) ends by an entry of its own, which the leader proposes by its timer. A new leader
+//! Apply reads no clock. Anything that takes time (a pause, the lease of an exclusive role, a node
+//! that restarts) ends by an entry of its own, which the leader proposes by its timer. A new leader
 //! waits from the start again, except in a pause: it counts that from when it applied the entry.
 //!
 //! Example: the plan of a restart holds n1 to n3, each with its boot. `RestartNode(n2#4)` takes n2
@@ -10,8 +10,8 @@
 //! the same entry and does nothing, whichever node leads by then.
 //!
 //! * I1: at most one plan runs, and a plan restarts each boot it lists at most once.
-//! * I2: all that refers to a plan or a pause names the entry that began it, so a late command of
-//!   an earlier leader changes nothing.
+//! * I2: every command that refers to a plan or a pause names the entry that began it, so a late
+//!   command of an earlier leader changes nothing.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -46,7 +46,7 @@ pub struct RoleSpec {
     /// holder is replaced only when it has confirmed that it stopped, or when its lease is over.
     #[serde(default)]
     pub exclusive: bool,
-    /// Where it goes if it can.
+    /// The zone that it prefers.
     #[serde(default)]
     pub zone: Option<Zone>,
 }
@@ -102,21 +102,21 @@ pub enum PlacementCommand {
         /// The boot to drain; the next boot of the node is not drained.
         peer: Peer,
     },
-    /// It may lead and hold roles again.
+    /// End a drain: the boot may lead and hold roles again.
     EndDrain {
         /// The boot that was draining.
         peer: Peer,
     },
     /// Restart these boots one after the other.
     BeginRestart(RestartSchedule),
-    /// It is this boot's turn.
+    /// Restart the next boot of the plan.
     RestartNode {
         /// The entry that began the plan.
         plan: LogIndex,
         /// The boot that must restart now.
         peer: Peer,
     },
-    /// The plan is over.
+    /// End the plan.
     EndRestart {
         /// The entry that began it.
         plan: LogIndex,
@@ -141,14 +141,14 @@ pub struct Expired {
     pub lease: Duration,
 }
 
-/// What a rolling restart is to do.
+/// The parameters of a rolling restart.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RestartSchedule {
     /// The boots to restart; the leader is the last, wherever it is in the list.
     pub nodes: Vec<Peer>,
     /// How long a restarted node must be healthy before the next one's turn.
     pub verify: Duration,
-    /// How long a node may take to drain and to be back, and the cluster to spare it.
+    /// How long to wait for a node to drain and return, and until the cluster can spare it.
     pub timeout: Duration,
 }
 
@@ -158,7 +158,7 @@ pub struct RestartSchedule {
 pub struct RestartPlan {
     /// The entry that began it.
     pub id: LogIndex,
-    /// What it is to do; `nodes` holds those whose turn has not come.
+    /// Its parameters; `nodes` holds the boots that still wait for their turn.
     pub schedule: RestartSchedule,
     /// The boot that restarts now.
     pub current: Option<Peer>,
@@ -197,7 +197,7 @@ pub enum RestartEnd {
 impl fmt::Display for RestartEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RestartEnd::Finished => f.write_str("all nodes are restarted, and well"),
+            RestartEnd::Finished => f.write_str("all nodes are restarted and healthy"),
             RestartEnd::TooFewVoters {
                 node,
                 healthy,
@@ -219,7 +219,7 @@ impl fmt::Display for RestartEnd {
     }
 }
 
-/// What the log says about placement.
+/// The replicated placement state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PlacementState {
     /// Roles that were created at run time.
@@ -250,7 +250,7 @@ impl PlacementState {
         plan.filter(|plan| plan.current == Some(peer))
     }
 
-    /// Whether a boot is to lead nothing and hold no role.
+    /// Whether a boot drains: it must neither lead nor hold a role.
     #[must_use]
     pub fn is_draining(&self, peer: Peer) -> bool {
         self.draining.get(&peer.node) == Some(&peer.boot) || self.restart_of(peer).is_some()
@@ -350,7 +350,8 @@ impl PlacementState {
     }
 
     /// Ends the pause, the drains and the rolling restart when a new generation begins. They were
-    /// meant for processes that have ended, and a pause would keep it from getting voters.
+    /// meant for processes that have ended, and a pause would keep the new generation from getting
+    /// voters.
     pub(super) fn end_maintenance(&mut self) {
         self.pause = None;
         self.draining.clear();
@@ -476,6 +477,6 @@ mod tests {
         assert!(state.is_draining(old) && !state.is_draining(new));
         let end = PlacementCommand::EndDrain { peer: new };
         assert_eq!(state.apply(LogIndex(2), &end), Ok(()));
-        assert!(state.is_draining(old), "said of another boot");
+        assert!(state.is_draining(old), "it names another boot");
     }
 }

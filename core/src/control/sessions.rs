@@ -5,8 +5,8 @@
 //! themselves never pass through the log.
 //!
 //! Example: entry 40 places bucket 7 on n1 with n2 as its backup. n1 dies. Entry 55 makes n2 the
-//! owner and n3 the backup. n2 has held its copy since entry 40, so it goes on with it; n3 begins
-//! with nothing at 55. n1, should it still live, writes under epoch 40, and n2 refuses that.
+//! owner and n3 the backup. n2 has held its copy since entry 40, so it continues from that copy; n3
+//! starts empty at 55. If n1 is still alive, it writes under epoch 40, and n2 refuses that.
 //!
 //! n1 restarts and holds nothing, so the leader spreads the buckets. Entry 70 makes n1 the target
 //! of bucket 7. n2 copies the sessions to n1, while n3 stays the backup. Then n2 proposes entry 71,
@@ -14,7 +14,7 @@
 //!
 //! * I1: a bucket changes only under its epoch in force; its next epoch is that of the entry.
 //! * I2: owner and backup are two nodes. The target is the backup or a third node.
-//! * I3: a node that was no replica for a while starts with an empty bucket; `since` shows that.
+//! * I3: a node that was not a replica for a while starts with an empty bucket; `since` shows that.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -88,7 +88,7 @@ fn are_apart(owner: Peer, backup: Option<Peer>, target: Option<Peer>) -> bool {
     backup.node != owner.node && target.is_none_or(|it| it == backup || is_third(it))
 }
 
-/// How many buckets a process holds, by its part in them.
+/// How many buckets a process holds, as owner, as backup and as target.
 pub type BucketCounts = [usize; 3];
 /// The index of the buckets that it owns in [`BucketCounts`].
 pub const AS_OWNER: usize = 0;
@@ -97,7 +97,7 @@ pub const AS_BACKUP: usize = 1;
 /// The index of those that move to it.
 pub const AS_TARGET: usize = 2;
 
-/// Where a bucket is to be.
+/// The new placement of one bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Placement {
     /// The number of the bucket, below [`BUCKETS`].
@@ -117,7 +117,7 @@ pub struct Placement {
 pub enum SessionCommand {
     /// The cluster holds sessions from now on.
     Start,
-    /// Place buckets, at most [`PLACED_MAX`]. Those whose epoch is another one by now stay.
+    /// Place buckets, at most [`PLACED_MAX`]. A bucket whose epoch has changed is skipped.
     Place {
         /// Their new owners and backups.
         buckets: Vec<Placement>,
@@ -163,7 +163,7 @@ impl SessionCommand {
     }
 }
 
-/// What a command about sessions did.
+/// The effect of a [`SessionCommand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SessionEffect {
     /// The cluster holds sessions.
@@ -180,7 +180,7 @@ pub enum SessionEffect {
 pub struct Buckets {
     pub(super) is_started: bool,
     pub(super) placed: BTreeMap<u16, Bucket>,
-    /// How many each process holds.
+    /// How many buckets each process holds.
     holders: BTreeMap<Peer, BucketCounts>,
 }
 
@@ -197,13 +197,13 @@ impl Buckets {
         self.placed.get(&bucket)
     }
 
-    /// All that were ever placed.
+    /// All buckets that were ever placed.
     #[must_use]
     pub fn all(&self) -> &BTreeMap<u16, Bucket> {
         &self.placed
     }
 
-    /// How many each process holds.
+    /// How many buckets each process holds.
     #[must_use]
     pub fn holders(&self) -> &BTreeMap<Peer, BucketCounts> {
         &self.holders
@@ -224,7 +224,7 @@ impl Buckets {
         }
     }
 
-    /// Those that the entry of this epoch has changed.
+    /// The buckets that the entry of this epoch has changed.
     #[must_use]
     pub fn changed_at(&self, epoch: Epoch) -> Vec<(u16, Bucket)> {
         let all = self.placed.iter().map(|(number, it)| (*number, *it));
@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(bucket.backup, Some(replica(3, 55)));
         let late = buckets.apply(Epoch(56), &place(7, 40, 1, 2));
         assert_eq!(late, placed(0), "compare-and-set");
-        // n1 returns after an absence, so that its old copy counts for nothing.
+        // n1 returns after an absence, so its old copy is discarded.
         buckets.apply(Epoch(60), &place(7, 55, 2, 1));
         assert_eq!(buckets.get(7).unwrap().backup, Some(replica(1, 60)));
         assert_eq!(buckets.changed_at(Epoch(60)).len(), 1);

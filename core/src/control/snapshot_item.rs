@@ -1,7 +1,7 @@
 //! The control state as a list of items, as a snapshot holds it.
 //!
 //! * I1: the items of a state, in order, make an equal state.
-//! * I2: items that no log can lead to are rejected: out of order, or beyond a bound.
+//! * I2: items that no log can produce are rejected: out of order, or beyond a bound.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -47,7 +47,7 @@ pub enum SnapshotItem {
     Sessions,
     /// A bucket of sessions.
     Bucket(u16, Bucket),
-    /// What the log says about placement, unless that is nothing.
+    /// The placement state, unless it is empty.
     Placement(Box<PlacementState>),
     /// The generation of the cluster, unless it is the first. All epochs depend on it, so only the
     /// level comes before it.
@@ -60,7 +60,7 @@ pub enum SnapshotItem {
 }
 
 impl State {
-    /// All it holds, in an order that depends on nothing else.
+    /// All items of the state, in an order that depends only on the state.
     pub fn items(&self) -> impl Iterator<Item = SnapshotItem> + '_ {
         // Without `..`, so that the compiler asks for the item of a new field.
         let State {

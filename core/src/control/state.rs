@@ -1,7 +1,7 @@
 //! The replicated state: a pure fold of committed commands with compare-and-set on epochs.
 //!
-//! Apply reads no clock and draws nothing, so every node that folds the same log holds the same
-//! state and finds the same outcome for each entry.
+//! Apply reads no clock and uses no randomness, so every node that folds the same log holds the
+//! same state and finds the same outcome for each entry.
 //!
 //! * I1: a role's epoch identifies the entry of its last grant or release; it only grows.
 //! * I2: a write is accepted only under the epoch in force of its role, which must have a holder.
@@ -53,7 +53,7 @@ const POOLS_PER_EVICTION_MAX: usize = (CLIENTS_MAX - CLIENTS_MIN) / 2;
 pub struct RoleState {
     /// The epoch in force: that of the last grant or release.
     pub epoch: Epoch,
-    /// Who holds it.
+    /// The boot that holds the role.
     pub holder: Option<Peer>,
 }
 
@@ -65,7 +65,7 @@ pub struct Register {
     pub version: u64,
     /// The epoch it was last written under.
     pub epoch: Epoch,
-    /// What was last written.
+    /// The value that was last written.
     pub value: Payload,
 }
 
@@ -73,7 +73,7 @@ pub struct Register {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DedupEntry {
     request: RequestId,
-    /// Tells whether a repetition asks for the same.
+    /// A hash that shows whether a repetition carries the same command.
     content: u64,
     pub(super) index: LogIndex,
     outcome: Outcome,
@@ -224,7 +224,7 @@ impl State {
         self.machines.iter()
     }
 
-    /// What the log says about placement.
+    /// The placement state.
     #[must_use]
     pub fn placement(&self) -> &PlacementState {
         &self.placement
@@ -259,13 +259,13 @@ impl State {
         self.strategy
     }
 
-    /// The coordinators of transactions and what is decided about these.
+    /// The coordinators of transactions and their decisions.
     #[must_use]
     pub fn transactions(&self) -> &Transactions {
         &self.transactions
     }
 
-    /// Who holds the sessions of each bucket.
+    /// The placement of the buckets of sessions.
     #[must_use]
     pub fn buckets(&self) -> &Buckets {
         &self.buckets
@@ -291,7 +291,7 @@ impl State {
             }
             Command::ReleaseRole { role, expected } => {
                 // A release may name the expired holder's epoch. That confirms that it has stopped,
-                // so nobody waits for its lease.
+                // so the next grant need not wait for its lease.
                 let expected = match (self.placement.expired.get(role), self.role(role)) {
                     (Some(last), Some(current)) if last.epoch == *expected => current.epoch,
                     _ => *expected,
@@ -418,7 +418,7 @@ impl State {
         Ok(Effect::Written { version })
     }
 
-    /// Gives a command for a state machine of the host its place in the log.
+    /// Checks the guard of a command for a state machine of the host, and records the machine.
     fn accept_for_machine(&mut self, command: &MachineCommand) -> Outcome {
         if let Some(Guard { role, epoch }) = &command.guard {
             self.check_epoch(role, *epoch)?;

@@ -5,19 +5,19 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How a node is chosen among those that may do a request. `docs/routing.md` compares them.
+/// How a node is chosen among those that can serve a request. `docs/routing.md` compares them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Strategy {
-    /// Each in turn.
+    /// Each node in turn.
     RoundRobin,
-    /// Each in turn, as often as its capacity says.
+    /// Each node in turn, in proportion to its capacity.
     WeightedRoundRobin,
-    /// The one with the fewest requests in flight for its capacity.
+    /// The node with the fewest requests in flight for its capacity.
     LeastConnections,
-    /// Nodes of the own zone as far as their capacity reaches, others for the rest.
+    /// Nodes of the local zone up to their capacity, and other nodes for the rest.
     LocalityAware,
-    /// The cheaper one of a few, by requests in flight, latency, load and distance.
+    /// The cheapest of a few candidates, by requests in flight, latency, load and distance.
     Adaptive(Weights),
 }
 
@@ -50,11 +50,11 @@ impl fmt::Display for Strategy {
 pub struct Weights {
     /// Requests in flight.
     pub connections: u8,
-    /// How long requests have taken of late.
+    /// The latency of recent requests.
     pub latency: u8,
-    /// How busy the node says it is.
+    /// The load that the node reports.
     pub resources: u8,
-    /// How far away it is.
+    /// The distance to the node.
     pub locality: u8,
 }
 

@@ -10,13 +10,14 @@
 //!
 //! * I1: the first decision in the log about a transaction is the only one.
 //! * I2: a decision is dropped once all participants have acknowledged it, or to make room. A later
-//!   request to commit is told that it is forgotten, never that it is aborted. The last aborted
-//!   ones of a node's latest epochs are remembered: a participant that has refused can be asked
-//!   again, prepare, and die. Of all ended epochs, only the latest 128 keep them.
-//! * I3: no member stops the others by filling the state. The epochs of one node hold a share of
-//!   all decisions. To make room the epoch with the most aborted transactions ends, which implies
-//!   them; then ended epochs are forgotten, the oldest first. For a new epoch, the node with the
-//!   most ended ones loses its oldest; if none has more than 16, the oldest of all goes.
+//!   request to commit gets the answer "forgotten", never "aborted". The state remembers the last
+//!   aborted transactions of a node's latest epochs, because a participant that has refused can be
+//!   asked again, prepare, and die. Of all ended epochs, only the latest 128 keep these.
+//! * I3: no member can block the others by filling the state. The epochs of one node hold at most a
+//!   share of all decisions. To make room, the epoch with the most aborted transactions ends, which
+//!   makes those aborts implicit; then ended epochs are forgotten, the oldest first. To make room
+//!   for a new epoch, the node with the most ended epochs loses its oldest; if no node has more
+//!   than 16, the oldest of all is dropped.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -41,14 +42,15 @@ const ABORTED_MAX: usize = 4096;
 /// How many of a node's latest epochs keep their aborts. Without this limit one node could fill a
 /// quarter of the largest snapshot with them.
 const EPOCHS_WITH_ABORTED: usize = 16;
-/// How many ended epochs of all nodes keep their aborts. Nodes that are gone would fill it, too.
+/// How many ended epochs of all nodes keep their aborts. Nodes that are gone would otherwise fill
+/// the snapshot, too.
 const ENDED_WITH_ABORTED: usize = 128;
 /// A node with more ended epochs than this loses them before other nodes do.
 const USUAL_EPOCHS: usize = 16;
 /// Transactions that one command names.
 pub const NUMBERS_MAX: usize = 1024;
 
-/// The name of a transaction, never given twice. Shown as `e12-7`.
+/// The id of a transaction, which is never reused. Shown as `e12-7`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TransactionId {
     /// The epoch of its coordinator.
@@ -63,7 +65,7 @@ impl fmt::Display for TransactionId {
     }
 }
 
-/// A text that names no transaction.
+/// The error for a text that is not a transaction id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a transaction is named like `e12-7`")]
 pub struct NoTransactionId;
@@ -83,7 +85,7 @@ impl FromStr for TransactionId {
 /// A command of the log that decides transactions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TransactionCommand {
-    /// A process begins to coordinate transactions. That aborts all undecided ones of its node.
+    /// A process begins to coordinate transactions. This aborts its node's undecided transactions.
     Open {
         /// The boot that gets the new epoch.
         coordinator: Peer,
@@ -93,7 +95,7 @@ pub enum TransactionCommand {
         /// A transaction that all participants have prepared.
         transaction: TransactionId,
     },
-    /// Abort those of these transactions that are undecided, and say what became of each.
+    /// Abort those of these transactions that are undecided, and return the decision for each.
     Resolve {
         /// The epoch of their coordinator.
         epoch: Epoch,
@@ -108,7 +110,7 @@ pub enum TransactionCommand {
         epoch: Epoch,
         /// All decisions before this number are acknowledged ...
         before: u64,
-        /// ... but these, at most [`NUMBERS_MAX`].
+        /// ... except these, at most [`NUMBERS_MAX`].
         except: Vec<u64>,
     },
 }
@@ -126,7 +128,7 @@ impl TransactionCommand {
     }
 }
 
-/// What a command about transactions did.
+/// The effect of a [`TransactionCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TransactionEffect {
     /// The process coordinates under this epoch.
@@ -145,7 +147,7 @@ pub enum TransactionEffect {
     Settled,
 }
 
-/// What became of a transaction.
+/// The log's decision about a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Decision {
     /// It takes effect at all participants.
@@ -154,7 +156,7 @@ pub enum Decision {
     Aborted,
     /// It was committed or aborted, but the state no longer holds the decision.
     Forgotten,
-    /// The log has never opened its epoch, so that it has never committed it.
+    /// The log has never opened its epoch, and so has never committed the transaction.
     Unopened,
     /// All its participants have confirmed how it ended, and the decision is forgotten.
     Settled,
@@ -186,9 +188,9 @@ impl Coordinator {
         }
     }
 
-    /// Whether a log can lead to it.
+    /// Whether applying a log can produce this coordinator; validates a snapshot.
     pub(super) fn is_possible(&self, epoch: Epoch, applied: Epoch) -> bool {
-        // What is settled may name transactions that no entry had decided.
+        // A `Settle` may name transactions that no entry had decided.
         let decisions_max = DECISIONS_MAX + NUMBERS_MAX;
         let fits = self.decisions.len() <= decisions_max && self.aborted.len() <= ABORTED_MAX;
         epoch <= applied && fits
@@ -255,7 +257,7 @@ impl Transactions {
         all.map(move |(epoch, it)| (it.process, least(epoch, it.is_open)))
     }
 
-    /// The coordinators with an open epoch, if they take more than half of the places.
+    /// The coordinators with an open epoch, if they are more than half of `COORDINATORS_MAX`.
     pub(crate) fn open_when_crowded(&self) -> impl Iterator<Item = (Peer, Epoch)> {
         let open = || self.coordinators.iter().filter(|(_, it)| it.is_open);
         let half = COORDINATORS_MAX / 2;
@@ -264,7 +266,8 @@ impl Transactions {
         crowd.map(|(epoch, it)| (it.process, *epoch))
     }
 
-    /// Whether an epoch was forgotten with its decisions, or never was one.
+    /// Whether an epoch was forgotten with its decisions, or is older than a forgotten one and
+    /// never existed.
     #[must_use]
     pub fn has_forgotten(&self, epoch: Epoch) -> bool {
         epoch <= self.forgotten && !self.coordinators.contains_key(&epoch)
@@ -293,7 +296,7 @@ impl Transactions {
         Ok(TransactionEffect::Opened { epoch })
     }
 
-    /// The process that a command keeps from committing under its epoch.
+    /// The coordinator whose open epoch this command closes, if any.
     #[inline]
     pub(super) fn ended_by(&self, command: &Command) -> Option<Peer> {
         if let Command::RemoveNode { node } = command {
@@ -511,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn first_decision_in_the_log_stands() {
+    fn first_decision_in_the_log_is_final() {
         let mut state = opened();
         assert_eq!(commit(&mut state, 0), Decision::Committed);
         let both = [Decision::Committed, Decision::Aborted];
@@ -521,7 +524,7 @@ mod tests {
             Decision::Aborted,
             "it comes too late"
         );
-        assert_eq!(commit(&mut state, 2), Decision::Committed, "others go on");
+        assert_eq!(commit(&mut state, 2), Decision::Committed, "still open");
     }
 
     #[test]
@@ -533,7 +536,7 @@ mod tests {
         let expected = [Decision::Committed, Decision::Aborted, Decision::Aborted];
         assert_eq!(after, expected);
         assert_eq!(commit(&mut state, 3), Decision::Aborted);
-        assert_eq!(state.len(), 1, "what is presumed takes no room");
+        assert_eq!(state.len(), 1, "presumed aborts take no room");
         assert!(state.coordinators().all(|(_, least)| least > EPOCH));
         let mut state = opened();
         assert!(state.apply(Epoch(20), &open(2, 1)).is_ok());
@@ -569,7 +572,7 @@ mod tests {
         for number in 0..4 {
             commit(&mut state, number);
         }
-        // 4 and 5 were aborted without an entry. A participant of 4 has not heard of that.
+        // 4 and 5 were aborted without an entry. A participant of 4 has not learned that.
         let settle = |before, except| TransactionCommand::Settle {
             epoch: EPOCH,
             before,
@@ -624,7 +627,7 @@ mod tests {
     }
 
     #[test]
-    fn another_coordinator_commits_after_a_flood_of_questions_about_the_first() {
+    fn another_coordinator_commits_after_a_flood_of_resolves_about_the_first() {
         let mut state = opened();
         assert!(state.apply(Epoch(20), &open(2, 1)).is_ok());
         assert_eq!(commit(&mut state, 0), Decision::Committed);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! magic   8 bytes   "QUORBAK" and the format, 1
-//! head              a frame (see `frame`), numbered by the last entry that the state holds; its
+//! head              a frame (see `frame`), numbered by the last entry that the state covers; its
 //!                   body names the cluster and the snapshot, through the codec
 //! state             the bytes of the snapshot (see `snapshot_encoding`), whose length and
 //!                   checksum the head names
@@ -65,7 +65,7 @@ impl Backup {
     /// Decodes a backup, and checks that this version can read its state.
     ///
     /// # Errors
-    /// [`BackupError`]; total for any bytes.
+    /// [`BackupError`]. No input causes a panic.
     pub fn decode(bytes: &[u8]) -> Result<Backup, BackupError> {
         let rest = bytes.strip_prefix(MAGIC).ok_or(BackupError::NoBackup)?;
         let (format, rest) = rest.split_first().ok_or(BackupError::Damaged)?;

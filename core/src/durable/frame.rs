@@ -3,9 +3,9 @@
 //!
 //! ```text
 //! length u32   of the body
-//! sum u32      over number and body, inverted in a marked frame ([`mark`]); the file chooses which
+//! sum u32      over number and body, inverted in a marked frame ([`mark`]); CRC-32C or XXH3
 //! number u64   grows from frame to frame: by one in a log, by its steps in a recording
-//! body         what the file is made of
+//! body         a record of a log, or the steps or metadata of a recording
 //! ```
 //!
 //! [`append`] writes a frame that holds one value. A frame that grows in steps is built in place at
@@ -24,8 +24,8 @@ pub const FRAME_BYTES_MAX: usize = codec::BYTES_MAX;
 pub(super) const HEADER_LEN: usize = 16;
 /// The mask that inverts the checksum of a marked frame.
 const MARK: u32 = u32::MAX;
-/// The search for intact frames behind damage checksums this many bytes in vain, at most. A false
-/// frame often ends in the zeros that a log allocates ahead, and so has up to 1 MiB.
+/// The search for intact frames after damage checksums at most this many bytes of false candidates.
+/// A false candidate often ends in the log's preallocated zeros, and so has up to 1 MiB.
 const SEARCH_BYTES_MAX: usize = 1 << 30;
 /// The smallest unit that a disk writes.
 const SECTOR_BYTES: usize = 512;
@@ -122,7 +122,7 @@ pub(crate) fn close(start: usize, bytes: &mut [u8], sum: Sum) {
     bytes[start + 4..start + 8].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// Marks the frame that `bytes` begin with: all before it was durable when it was written.
+/// Marks the frame that `bytes` begin with: all earlier frames were durable when it was written.
 pub(crate) fn mark(bytes: &mut [u8]) {
     for (byte, mark) in bytes.iter_mut().skip(4).zip(MARK.to_le_bytes()) {
         *byte ^= mark;
@@ -166,8 +166,8 @@ fn has_hole(bytes: &[u8], sector_rest: usize) -> bool {
 ///
 /// A body of small numbers looks like thousands of frames. So a checksum is computed only where the
 /// header is plausible, and a plausible next number or unwritten space follows. A body can still
-/// hold many such frames, so the work is bounded. When it is used up, the result is a marked frame,
-/// which rules out a torn end.
+/// hold many such frames, so the work is bounded. At that bound the search reports a marked frame,
+/// which rules out a torn tail.
 fn intact_after(
     bytes: &[u8],
     expected: u64,

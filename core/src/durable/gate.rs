@@ -28,7 +28,7 @@ impl<T> Gate<T> {
         }
     }
 
-    /// The number of the next record.
+    /// Counts one more record as written, and returns its number.
     pub fn write(&mut self) -> Lsn {
         self.written = self.written.next();
         self.written

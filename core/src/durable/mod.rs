@@ -31,15 +31,15 @@ pub enum Record {
     },
     /// A change of Raft's term, vote, log or snapshot.
     Raft(raft::Record),
-    /// The first entry of the log is committed, and has this id. The entry alone does not tell a
-    /// restarted node that: another leader may replace an uncommitted one.
+    /// The first entry of the log is committed, and has this id. The entry alone does not prove
+    /// that to a restarted node: another leader may replace an uncommitted one.
     BootstrapId(BootstrapId),
 }
 
 /// The state that a node recovers from its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Durable {
-    /// The last start, 0 before the first.
+    /// The number of the last boot; 0 before the first.
     pub boot: u64,
     /// The id in [`Record::BootstrapId`]. A snapshot replaces that record, and holds the id itself.
     pub bootstrap_id: Option<BootstrapId>,
@@ -48,7 +48,8 @@ pub struct Durable {
 }
 
 impl Durable {
-    /// Adds one record. Ignores what cannot follow the earlier records, such as a gap in the log.
+    /// Adds one record. Ignores a record that cannot follow the earlier ones, such as one that
+    /// leaves a gap in the log.
     pub fn apply(&mut self, record: Record) {
         match record {
             Record::Boot { boot } => self.boot = boot,
@@ -169,7 +170,7 @@ mod tests {
         let (base, kept) = with(entries(), snapshot(2, 1), append(1, &[5]));
         assert_eq!((base, kept), (2, vec![(3, 1), (4, 1), (5, 1)]));
         let (base, kept) = with(entries(), snapshot(2, 2), append(2, &[3]));
-        assert_eq!((base, kept), (2, vec![(3, 2)]), "another entry stood there");
+        assert_eq!((base, kept), (2, vec![(3, 2)]), "the entry there conflicts");
         let (base, kept) = with(entries(), snapshot(9, 1), append(1, &[10]));
         assert_eq!((base, kept), (9, vec![(10, 1)]));
         let (base, kept) = with(entries(), snapshot(9, 1), append(1, &[9]));
@@ -188,6 +189,6 @@ mod tests {
         twice.truncate(2);
         twice.extend(snapshot(3, 1));
         let durable = folded([vec![append(1, &[1, 2, 3])], twice].concat());
-        assert_eq!(durable.raft.base(), LogIndex(3), "one begun after a crash");
+        assert_eq!(durable.raft.base(), LogIndex(3), "restarted after a crash");
     }
 }

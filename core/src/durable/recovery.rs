@@ -7,8 +7,8 @@
 //!
 //! Example: n1 to n5 vote, and n1, n2 and n3 are lost. The log of n4 ends with entry 1034, that of
 //! n5 with 1021. Entry 1035 makes n4 the only voter, in the generation g8. n5 still runs, in
-//! generation g0: the two refuse each other. Started with an empty disk n5 belongs to none, and is
-//! let in.
+//! generation g0: the two refuse each other. Restarted with an empty disk, n5 belongs to no
+//! generation, and is admitted.
 //!
 //! * I1. The most advanced log of the survivors holds every acknowledged entry, unless the lost
 //!   voters are a majority: those may have committed entries among themselves.
@@ -66,7 +66,7 @@ pub fn recover(loaded: &Loaded, node: NodeId, generation: Generation) -> Vec<Wri
 }
 
 /// The log of a node that is the only voter of another generation, which begins with a backup.
-/// `boot` must be above every start that the node has had.
+/// `boot` must be above every boot that the node has had.
 #[must_use]
 pub fn restore(snapshot: &Snapshot, boot: u64, node: NodeId, generation: Generation) -> Vec<Write> {
     let meta = snapshot.meta();

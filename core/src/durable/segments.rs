@@ -9,12 +9,12 @@
 //! ```
 //!
 //! * I1: a segment begins with the first record of the log, or with the first part of a snapshot.
-//!   The log of a node that is rebuilt begins with that record, and never with number 1. When the
-//!   last record of that snapshot is durable, the earlier segments are redundant, and are removed.
-//! * I2: [`load`] is total, and takes a log only whole: a segment or a record that is missing or
-//!   damaged in its middle is [`Corrupt`]. Only the last segment may be torn; zeros that were
-//!   allocated ahead are no damage.
-//! * I3: a [`Write`] is begun when the one before it is durable.
+//!   The log of a rebuilt node begins with the `Rebuild` record, and never with number 1. When the
+//!   last record of a snapshot is durable, the earlier segments are redundant, and are removed.
+//! * I2: [`load`] never panics, and accepts only a complete log: a segment or a record that is
+//!   missing or damaged in its middle is [`Corrupt`]. Only the last segment may be torn;
+//!   preallocated zeros are not damage.
+//! * I3: a [`Write`] begins only when the previous one is durable.
 
 use alloc::format;
 use alloc::string::String;
@@ -36,7 +36,7 @@ const MAGIC: [u8; 8] = *b"QUORWAL\x01";
 /// One segment as it lies on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Segment {
-    /// The number of its first record, which its name says.
+    /// The number of its first record, which is also in its file name.
     pub first: Lsn,
     /// Its bytes.
     pub bytes: Vec<u8>,
@@ -72,7 +72,7 @@ pub enum Write {
     Append(Vec<u8>),
     /// Remove the segments before this one.
     Forget {
-        /// The first record of the one that stays.
+        /// The first record of the oldest segment to keep.
         before: Lsn,
     },
 }
@@ -87,7 +87,7 @@ impl Write {
         }
     }
 
-    /// True when it brings no bytes.
+    /// True when it writes no bytes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -109,12 +109,12 @@ impl Write {
         }
     }
 
-    /// Marks the records before which everything is durable. To be called once, before the write
-    /// is done: those before it must be durable, and it is no longer joined with others.
+    /// Marks the records whose predecessors are all durable. Call it once, just before the write:
+    /// all earlier writes must be durable, and this one must not be joined with others afterwards.
     pub fn seal(&mut self) {
         match self {
             Write::Append(bytes) => frame::mark(bytes),
-            // It gets its name when all of it is durable.
+            // The file gets its final name only when all of it is durable.
             Write::Begin { bytes, .. } => {
                 let mut at = MAGIC.len();
                 while let Some(frame) = bytes.get(at..).and_then(|it| Frame::read(it, sum::crc32c))
@@ -179,9 +179,9 @@ pub fn head_len(segment: &Segment) -> Option<usize> {
 /// A loaded log: its state, and where the next record goes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
-    /// The fold of its records.
+    /// The state recovered from its records.
     pub durable: Durable,
-    /// The number of the last one.
+    /// The number of the last record.
     pub last: Lsn,
     /// The length of the valid part of the last segment; the rest must be cut off before anything
     /// is appended. `None` when the next record begins a segment.
@@ -192,7 +192,7 @@ pub struct Loaded {
 
 impl Loaded {
     /// Counts boots from `boot` on if the log is empty. The node may have lost its disk, and its
-    /// peers would take a boot with a lower number for one that has ended.
+    /// peers would treat a lower boot number as a boot that has ended.
     pub fn count_boots_from(&mut self, boot: u64) {
         if self.last == Lsn(0) {
             self.durable.boot = boot;
@@ -263,8 +263,8 @@ pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
     Ok(loaded)
 }
 
-/// The writes that replace a damaged or lost log with that of a node that its peers must rebuild.
-/// A damaged log stays damaged until both are done.
+/// The writes that replace a damaged or lost log with a log that makes the node rebuild from its
+/// peers. A damaged log stays damaged until both are done.
 ///
 /// `boot` must be above every boot that the node has had, and `token` must be random.
 #[must_use]
@@ -288,7 +288,7 @@ pub fn rebuild(segments: &[Segment], boot: u64, token: u64) -> [Write; 2] {
 pub struct Writer {
     head: Head,
     is_open: bool,
-    /// Where the snapshot begins that is being written.
+    /// The first record of the snapshot that is being written.
     snapshot: Option<Lsn>,
     writes: Vec<Write>,
 }
@@ -304,10 +304,10 @@ impl Writer {
         }
     }
 
-    /// The next record.
+    /// Encodes the next record.
     ///
     /// # Panics
-    /// When it is too long to be read again.
+    /// When the record exceeds the size limit of a frame.
     pub fn push(&mut self, lsn: Lsn, record: &Record) {
         let begins_snapshot =
             matches!(record, Record::Raft(raft::Record::Snapshot(part)) if part.offset == 0);
@@ -452,7 +452,7 @@ mod tests {
             let loaded = load(&disk).unwrap();
             let count = usize::try_from(loaded.last.0).unwrap();
             assert_eq!(state(&loaded), fold(&records[..count]), "cut at {cut}");
-            // Cut what is torn, as a driver does, and write the rest again.
+            // Truncate the torn tail, as a driver does, and write the rest again.
             if let (Some(open), Some(segment)) = (loaded.open, disk.last_mut()) {
                 segment.bytes.truncate(open);
                 segment.bytes.extend([0; 50]);
@@ -477,7 +477,7 @@ mod tests {
         for (lsn, record) in (1..).map(Lsn).zip(&records_with_snapshots()) {
             writer.push(lsn, record);
         }
-        // As if it crashed before the old ones went.
+        // As if it crashed before it removed the old segments.
         let forgets = |write: &Write| matches!(write, Write::Forget { .. });
         let writes = writer.take().into_iter().filter(|it| !forgets(it));
         writes.for_each(|write| write.perform(&mut disk));
@@ -523,7 +523,7 @@ mod tests {
                 let Ok(loaded) = load(&flipped) else {
                     continue;
                 };
-                // The last record of all cannot be told from a torn one.
+                // Damage in the very last record looks like a torn write.
                 assert!(nth == 2 && loaded.torn > 0, "segment {nth}, bit {bit}");
                 assert_eq!(loaded.last.0 + 1, load(&all).unwrap().last.0);
             }

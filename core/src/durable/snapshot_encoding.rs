@@ -3,7 +3,7 @@
 //! ```text
 //! control   u64 length, then
 //!   format  u32   1
-//!   applied u64   the last entry it holds the effect of
+//!   applied u64   the last entry that the snapshot covers
 //!   items         each a length u32 and a body, through the codec
 //! machines  each: u64 length, name; u64 length, bytes
 //! ```
@@ -31,11 +31,11 @@ pub enum SnapshotError {
     Format(u32),
     /// The item at this byte is broken, or of a kind that this version does not know.
     #[error(
-        "the snapshot's byte {0} begins what this version cannot read; a newer version wrote it"
+        "this version cannot decode the item at byte {0} of the snapshot; a newer version wrote it"
     )]
     Unreadable(usize),
-    /// No log leads to such a state; noticed at this byte.
-    #[error("no log leads to the snapshot's state, as its byte {0} shows")]
+    /// The state is inconsistent: no log can produce it. Detected at this byte.
+    #[error("the snapshot's state is inconsistent at byte {0}: no log can produce it")]
     Impossible(usize),
 }
 
@@ -75,7 +75,7 @@ pub fn read(snapshot: &Snapshot) -> Result<Contents, SnapshotError> {
     }
 }
 
-/// The reverse of [`join`]; total for any bytes.
+/// The inverse of [`join`]. No input causes a panic.
 fn split(bytes: &Payload) -> Result<Contents, SnapshotError> {
     let (control, mut rest) = codec::borrow_first(bytes).ok_or(SnapshotError::Unreadable(0))?;
     let state = decode(control)?;
@@ -111,7 +111,7 @@ pub fn encode(state: &State) -> Vec<u8> {
 /// Decodes the control state.
 ///
 /// # Errors
-/// [`SnapshotError`]; total for any bytes.
+/// [`SnapshotError`]. No input causes a panic.
 pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
     let head = codec::borrow_first::<(u32, LogIndex)>(bytes);
     let ((format, applied), mut rest) = head.ok_or(SnapshotError::Unreadable(0))?;

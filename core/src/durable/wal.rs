@@ -9,17 +9,18 @@
 //! body         the record, through the codec
 //! ```
 //!
-//! * I1: [`scan`] is total and returns a prefix of what was written, in order, without a gap.
+//! * I1: [`scan`] never panics, and returns a prefix of what was written, in order, without a gap.
 //! * I2: a torn tail (a write that a crash cut short, or preallocated zeros) is cut off; nothing in
 //!   it was ever reported durable. Damage with an intact record after it is not a torn tail: the
-//!   log held more, and that must not be forgotten silently, since a forgotten vote elects two
+//!   log held more, and that must not be forgotten silently, since a forgotten vote can elect two
 //!   leaders in one term.
 //!
 //! A batch of records is written at once, and its later sectors may survive a power loss without
 //! its earlier ones. So the first record of each write is marked. If no marked record follows the
 //! damage, and the missing sectors were never written, the damage counts as a torn tail too.
 //!
-//! Deliberately absent: repair. One damaged record may be a promise to others, so a person decides.
+//! Deliberately absent: repair. One damaged record may hold a promise to other nodes, so an
+//! operator decides.
 
 use alloc::vec::Vec;
 
@@ -64,7 +65,7 @@ pub struct Corrupt {
 /// When the record is longer than a frame may be: it could not be read again, so it must never be
 /// reported durable.
 pub fn encode(lsn: Lsn, record: &Record, bytes: &mut Vec<u8>) {
-    // Otherwise the field after a long command would move it to a larger allocation.
+    // Otherwise the field after a long command would reallocate the buffer, and copy the command.
     bytes.reserve(frame::HEADER_LEN + codec::encoded_len(record));
     if let Err(TooLong { len }) = frame::append(lsn.0, record, sum::crc32c, bytes) {
         panic!("a record of {len} bytes cannot be read again");
@@ -213,7 +214,7 @@ mod tests {
         };
         let (durable, last, next) = (write(1, 4), write(4, 10), write(10, 11));
         let all = [&*durable, &*last].concat();
-        // Of the first one the durable part is there.
+        // The first sector keeps the part that an earlier write made durable.
         let first = durable.len().next_multiple_of(512);
         let later = (first..all.len()).step_by(512);
         for sector in [durable.len()].into_iter().chain(later) {
@@ -352,7 +353,7 @@ mod tests {
             }
             if let Ok(found) = scan(&noise) {
                 let trusted = scan(&noise[..found.valid_len]);
-                assert_eq!(trusted, Ok(found), "what is valid is valid alone");
+                assert_eq!(trusted, Ok(found), "the valid prefix is valid alone");
             }
         }
     }

@@ -13,11 +13,11 @@ use crate::id::Peer;
 pub enum Message {
     /// Opens a comparison of all versions.
     Digest(Digest),
-    /// Continues it, when the digests differ.
+    /// Continues the comparison when the digests differ.
     PartHashes(PartHashes),
     /// Lists the versions that the sender holds.
     Summary(Summary),
-    /// Brings what the receiver lacks.
+    /// Carries the writes that the receiver lacks.
     Updates(Updates),
 }
 
@@ -39,18 +39,18 @@ pub struct PartHashes {
 /// replies with a summary of its own where it is behind itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Summary {
-    /// Parts of the hash tree that are listed completely, one bit each: of other nodes in them the
-    /// sender holds nothing.
+    /// Parts of the hash tree that are listed completely, one bit each. The sender holds no state
+    /// of unlisted nodes in these parts.
     pub parts: u64,
     /// The version of each node's state.
     pub versions: BTreeMap<Peer, u64>,
 }
 
-/// What the receiver lacks.
+/// The writes that the receiver lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Updates {
     /// One for each node.
     pub updates: Vec<Update>,
-    /// There was more than one message carries: the receiver compares again at once.
+    /// Not all updates fit into this message, so the receiver compares again at once.
     pub more: bool,
 }

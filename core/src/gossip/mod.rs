@@ -10,7 +10,7 @@
 //!
 //! ```text
 //! n1 ── Summary { n1: 7 } ───────────────▶ n2    40 bytes
-//! n1 ◀─ Summary { n1: 6 } ──────────────── n2    n2 is behind, and says from where
+//! n1 ◀─ Summary { n1: 6 } ──────────────── n2    n2 is behind, and names its version
 //! n1 ── Updates { n1: 6 → 7, load=high } ▶ n2    n2 holds version 7, and announces it in turn
 //! ```
 //!
@@ -29,10 +29,10 @@
 //! n3 ◀─ Updates { n1: 6 → 7, load=high } ─ n2    n3 holds version 7
 //! ```
 //!
-//! Every message stands for itself. Losing one costs time and nothing else.
+//! Every message is self-contained. A lost one only delays convergence.
 //!
-//! What a node reads is a hint: it may learn of a write late, so nothing destructive may follow
-//! from it alone.
+//! Gossip state is a hint: a node may learn of a write late, so no destructive action may rely on
+//! it alone.
 //!
 //! Invariants: I1 a node sends nothing before [`Input::Started`] and after [`Input::Leaving`]. I2 a
 //! new boot of a node begins with nothing, and replaces what the old boot wrote. I3 the state of a
@@ -41,7 +41,7 @@
 //!
 //! Deliberately absent: expiry by time (the writer deletes its keys), quorum reads, and signatures.
 //! Instead, when a third node reports a newer state, a node fetches it from the owner, if the two
-//! are connected. So nobody can forge what a leader reads of the voters. A node without a
+//! are connected. So no member can forge the voters' states on a leader. A node without a
 //! connection to the owner believes others, until the owner learns of a forged version and writes
 //! above it ([`PeerFault::ForgedVersion`]).
 
@@ -83,8 +83,8 @@ const ANNOUNCE_FACTOR: u32 = 3;
 const ANNOUNCED_MAX: usize = 256;
 /// Versions in one summary of whole parts, on average.
 const SUMMARY_MAX: usize = 1024;
-/// No boot writes so often. A version that is further ahead is accepted only from its owner:
-/// otherwise one lie would take a state to its last version, above which nothing can be written.
+/// More writes than any boot makes. A version that is further ahead is accepted only from its
+/// owner: otherwise one lie could raise a state to the maximum version, which blocks all writes.
 const VERSION_LEAP_MAX: u64 = 1 << 32;
 /// After a member has joined, the next digest is due within this time.
 const DIGEST_SOON: Duration = Duration::from_secs(1);
@@ -104,12 +104,12 @@ settings! {
     }
 }
 
-/// What gossip is stepped with.
+/// The inputs of gossip.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Time has passed.
     Tick,
-    /// The own boot record is durable, or the node returns after a leave: it may send.
+    /// This node's boot record is durable, or the node returns after a leave: it may send.
     Started,
     /// The node leaves the cluster: it stops sending.
     Leaving,
@@ -126,7 +126,7 @@ pub enum Input {
     },
 }
 
-/// What gossip wants done, and what it reports.
+/// The actions that gossip requests, and the events that it reports.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
     /// Send to a node; may be lost.
@@ -136,21 +136,21 @@ pub enum Output {
         /// The transport does not retransmit it.
         message: Message,
     },
-    /// What can be read changed.
+    /// The state of a node has changed.
     Event(StateEvent),
     /// A peer broke a rule; what it sent was ignored.
     PeerFault {
-        /// The sender; not always the one that made it up.
+        /// The sender, which may only have passed on forged data.
         from: NodeId,
         /// The rule that it broke.
         fault: PeerFault,
     },
 }
 
-/// A change of what can be read.
+/// A change of the gossip state that this node holds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StateEvent {
-    /// A key has another value.
+    /// A key was written or deleted.
     Changed {
         /// The boot that wrote it.
         owner: Peer,
@@ -161,7 +161,8 @@ pub enum StateEvent {
         /// The value; `None` when the key is deleted.
         value: Option<Payload>,
     },
-    /// All keys of a boot are dropped: it is gone for long enough, or a new boot has joined.
+    /// All keys of a boot are dropped: it has been dead or departed for `departed_retention`, or a
+    /// new boot has joined.
     Forgotten {
         /// The boot that wrote them.
         owner: Peer,
@@ -198,13 +199,13 @@ metrics! {
     /// Counters since the node started.
     #[derive(Copy, Hash)]
     pub struct Stats {
-        /// Messages sent that spread what nodes know of each other.
+        /// Gossip messages sent, about members or the shared state.
         gossip_messages_sent: Counter in Topology,
-        /// Messages received that spread what nodes know of each other.
+        /// Gossip messages received, about members or the shared state.
         gossip_messages_received: Counter in Topology,
         /// Digests of the shared state sent.
         state_digests_sent: Counter in State,
-        /// Digests received that were equal to the own one.
+        /// Digests received that matched this node's digest.
         state_digests_equal: Counter in State,
         /// Updates that changed the copy of another node's state.
         state_updates_applied: Counter in State,
@@ -220,19 +221,20 @@ pub struct Gossip {
     me: Peer,
     random: Random,
     is_started: bool,
-    /// The own state, and copies of others'. A node that has written nothing has none.
+    /// This node's state, and copies of others'. A node that has written nothing has none.
     states: IdMap<NodeId, Arc<NodeState>>,
     /// Bytes of `states`: a running total, because the metrics are read after each round of steps.
     bytes: usize,
     /// When the states of dead and departed nodes are dropped.
     departed: Timers<NodeId>,
-    /// Over the versions of all other states.
+    /// Covers the versions of all states except those in `departed`.
     merkle_tree: MerkleTree,
     /// Nodes whose version is to be announced.
     fresh: RetransmitQueue,
     announce_timer: Timer,
     digest_timer: Timer,
-    /// The owners asked since the last digest, because others said that they have newer states.
+    /// The owners asked since the last digest, because other nodes reported newer versions of their
+    /// states.
     asked: BTreeSet<Peer>,
     stats: Stats,
     /// The caller's outputs during a step; empty between steps.
@@ -297,7 +299,7 @@ impl Gossip {
         mem::swap(&mut self.out, out);
     }
 
-    /// When to be stepped next.
+    /// When the next step is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         let digest = self.digest_timer.deadline(Wake::Digest);
@@ -395,7 +397,7 @@ impl Gossip {
         state.value(key).filter(|_| state.owner == owner)
     }
 
-    /// Replaces the state of a node by one key, for the tests of those who read it.
+    /// Replaces the state of a node by one key, for the tests of other subsystems.
     #[cfg(test)]
     pub(crate) fn set_state(&mut self, owner: Peer, key: &str, value: Option<Payload>) {
         let mut state = NodeState::new(owner);
@@ -404,7 +406,8 @@ impl Gossip {
         self.out.clear();
     }
 
-    /// The states of live nodes: what digests cover. A reader may keep one: it does not change.
+    /// The states of live nodes, which the digest covers. Each is an immutable snapshot that the
+    /// caller may keep.
     pub fn states(&self) -> impl Iterator<Item = (NodeId, &Arc<NodeState>)> {
         let live = |(node, _): &_| self.departed.moment(node).is_none();
         self.states.iter().filter(live)
@@ -455,7 +458,7 @@ impl Gossip {
         }
     }
 
-    /// Asks a node for all of its state: what others have said of it before may be made up.
+    /// Asks a node for all of its state: the copy received from other nodes may be forged.
     fn verify(&mut self, node: NodeId) {
         let held = self.states.get(&node).filter(|_| self.is_started);
         if let Some(owner) = held.map(|it| it.owner) {
@@ -479,7 +482,7 @@ impl Gossip {
         while let Some(node) = self.departed.fire(now) {
             self.forget(node);
         }
-        // Alone, it sleeps until someone joins.
+        // Without other members, the timer stays off until one joins.
         if self.digest_timer.fire(now)
             && let Some(to) = members.sample(1, &mut self.random).pop()
         {
@@ -519,8 +522,8 @@ impl Gossip {
         }
     }
 
-    /// Lists what this node holds in the parts that differ: as many of them as one message carries,
-    /// from a random one on.
+    /// Lists what this node holds in the parts that differ: as many parts as fit into one message,
+    /// starting at a random one.
     fn on_part_hashes(&mut self, from: NodeId, theirs: &PartHashes) {
         let differing = self.merkle_tree.differing(&theirs.hashes);
         let first = self.random.index(PARTS);
@@ -550,7 +553,7 @@ impl Gossip {
                 theirs.entry(owner).or_insert(0);
             }
         }
-        // From a random node on, so that one that writes much does not delay the others for ever.
+        // Start at a random node, so that a busy writer cannot starve the others.
         let mut theirs: Vec<(Peer, u64)> = theirs.into_iter().collect();
         let first = self.random.index(theirs.len());
         theirs.rotate_left(first);
@@ -637,9 +640,9 @@ impl Gossip {
     }
 
     /// A peer holds a version of this node's state that this boot has not written. Either a member
-    /// made it up, or the boot number was used before, on a machine that was restored from a
-    /// backup. The true state is written above it, as SWIM refutes a false accusation; in steps, if
-    /// it is far ahead.
+    /// forged it, or the boot number was used before, on a machine that was restored from a backup.
+    /// The true state is written above it, as SWIM refutes a false accusation; in steps, if it is
+    /// far ahead.
     fn refute(&mut self, now: Time, from: NodeId, version: u64) {
         self.fault(from, PeerFault::ForgedVersion);
         self.change_own(now, |own| {

@@ -1,8 +1,8 @@
-//! What one node wrote about itself, and the bounds of it.
+//! The state that one node writes about itself, and its size limits.
 //!
 //! A state is a set of keys under one version. Each write raises the version by one and stamps its
 //! key with it. So the version says how much a copy holds: a copy at version 7 is the state as it
-//! was after the owner's seventh write. A copy at version 5 needs the entries above 5 to come to 7.
+//! was after the owner's seventh write. A copy at version 5 needs the entries above 5 to reach 7.
 //!
 //! A deleted key leaves a *tombstone*, an entry without a value, so that copies learn of the
 //! deletion. The owner keeps the last [`TOMBSTONES_MAX`] of them. The *tombstone watermark* is the
@@ -30,7 +30,7 @@ pub const VALUE_BYTES_MAX: usize = 4096;
 pub const NODE_KEYS_MAX: usize = 64;
 /// Bytes that the keys and values of one node may have together.
 pub const NODE_BYTES_MAX: usize = 16 * 1024;
-/// Keys that begin so belong to Quorate itself; the host can neither write nor list them.
+/// Keys with this prefix belong to Quorate itself; the host can neither write nor list them.
 pub const RESERVED_PREFIX: &str = "quorate/";
 /// Tombstones that an owner keeps.
 pub const TOMBSTONES_MAX: usize = 48;
@@ -62,7 +62,7 @@ pub struct Entry {
     pub value: Option<Payload>,
 }
 
-/// What brings a copy of a node's state up to date.
+/// A delta that brings a copy of a node's state up to date.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Update {
     /// The copy must have this version or a later one. With 0 the update replaces any copy.
@@ -136,7 +136,7 @@ impl NodeState {
             .retain(|_, entry| entry.value.is_some() || entry.version > watermark);
     }
 
-    /// What a copy at `version` lacks.
+    /// The update for a copy at `version`.
     pub(super) fn since(&self, version: u64) -> Update {
         let since = if version < self.watermark { 0 } else { version };
         let newer = self.entries.iter().filter(|(_, it)| it.version > since);
@@ -217,7 +217,7 @@ pub enum StateRefused {
     /// The value is longer than [`VALUE_BYTES_MAX`].
     #[error("the value has {len} bytes, at most {VALUE_BYTES_MAX} are allowed")]
     Value {
-        /// Bytes given.
+        /// The length of the value, in bytes.
         len: usize,
     },
     /// This node has [`NODE_KEYS_MAX`] keys already.
@@ -229,7 +229,7 @@ pub enum StateRefused {
          allowed"
     )]
     NodeBytes {
-        /// Bytes they would have.
+        /// Their total size after the write, in bytes.
         len: usize,
     },
 }

@@ -69,7 +69,7 @@ fn gone(peer: Peer) -> Input {
 }
 
 impl Gossip {
-    /// Puts a key into the state of a node, for the tests of those who read it.
+    /// Puts a key into the state of a node, for the tests of other subsystems.
     pub(crate) fn set_entry(&mut self, owner: Peer, key: String, value: Payload) {
         let new = || Arc::new(NodeState::new(owner));
         let state = self.states.get_or_insert_with(owner.node, new);
@@ -260,7 +260,7 @@ fn an_idle_exchange_is_one_message_of_eight_bytes() {
 }
 
 #[test]
-fn a_difference_costs_what_differs() {
+fn sync_traffic_grows_only_with_the_difference() {
     let mut cluster = Cluster::of(2);
     for owner in (3..=1_000).map(|node| peer(node, 1)) {
         for node in [1, 2] {
@@ -550,7 +550,7 @@ fn a_forged_version_is_refuted_by_its_owner() {
         *at == NodeId(1) && *fault == PeerFault::ForgedVersion
     };
     assert!(cluster.faults.iter().any(reported));
-    // Nothing is above the last version there is. The owner itself is not harmed.
+    // No version is above the maximum. The owner itself is not harmed.
     let versions = [(peer(1, 1), u64::MAX)].into();
     cluster.receive(1, 2, Message::Summary(Summary { parts: 0, versions }));
     assert!(cluster.set(1, "other", "v").is_ok());
@@ -575,19 +575,19 @@ fn no_member_changes_what_its_peers_read_of_a_connected_node() {
     assert_eq!(
         cluster.gossip(1).stats().state_writes,
         1,
-        "it heard of no lie"
+        "it received no forged version"
     );
 }
 
 #[test]
-fn what_was_made_up_about_a_node_goes_once_there_is_a_connection_to_it() {
+fn forged_state_is_dropped_once_its_owner_is_connected() {
     let mut cluster = Cluster::of(3);
     assert_eq!(cluster.set(2, "load", "low"), Ok(1));
     cluster.run(ROUND);
     let forged = update(peer(2, 1), 2, "load", "high");
     cluster.receive(1, 3, updates([forged].into()));
     assert_eq!(cluster.read(1, 2, "load"), Some("high".into()));
-    // The true second version does not say the forged key again.
+    // The true second version does not overwrite the forged key.
     cluster.queue.clear();
     assert_eq!(cluster.set(2, "zone", "west"), Ok(2));
     cluster.settle();
@@ -641,7 +641,7 @@ fn a_version_that_no_node_reaches_does_not_keep_its_owner_from_writing() {
     }
 }
 
-/// Each asks the owner itself, at the same price.
+/// Each node asks the owner directly, at the same cost.
 #[test]
 fn connected_nodes_converge_as_fast_and_with_as_many_messages() {
     let [apart, connected] = [false, true].map(|is_connected| {

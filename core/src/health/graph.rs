@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 
-/// Pairs that a status names at most.
+/// The most pairs that a status lists.
 pub const PAIRS_MAX: usize = 64;
 
 /// One node cannot reach another.
@@ -29,8 +29,8 @@ pub enum PartitionStatus {
     /// Every node reaches every other.
     #[default]
     Whole,
-    /// There are groups without a path between them. Seen from one of them, the others may as well
-    /// have crashed at once.
+    /// There are groups without a path between them. A group cannot tell this from a simultaneous
+    /// crash of the others.
     Split {
         /// The groups, this node's own first; within a group by id.
         groups: Vec<Vec<NodeId>>,

@@ -1,31 +1,31 @@
-//! How well this node is linked with each peer: latency, loss and bandwidth, one quality of them,
-//! and the state that follows from it.
+//! The health of the link to each peer: latency, loss and bandwidth, a quality score computed from
+//! them, and the state that follows from the score.
 //!
 //! The quality compares the time that a reference message of 16 KiB takes now with the best that
 //! this link was capable of within the last hour:
 //!
 //! ```text
-//! time    = round trip + 4 × its deviation + 16 KiB ÷ bandwidth + loss × time of a repetition
+//! time    = round trip + 4 × its deviation + 16 KiB ÷ bandwidth + loss × retransmission time
 //! quality = (best time + 10 ms) ÷ (time + 10 ms), in thousandths
 //! ```
 //!
-//! So it falls with each of the four parts, [`Delays`] says with which, and a link within a rack is
-//! not worse for 1 ms where it had 0.2 ms.
+//! Each of the four terms lowers the quality, and [`Delays`] shows by how much. The added 10 ms
+//! keep a link within a rack good when it slows from 0.2 ms to 1 ms.
 //!
-//! A busy host is no bad link. A node that handles its timers late handles answers late as well, in
-//! several tasks, and the spread of that counts four times. So 16 times its own lateness is taken
-//! off the time: if timers are 1 ms late on average, 16 ms.
+//! A busy host must not look like a bad link. A node that handles its timers late handles answers
+//! late as well, in several tasks, and the resulting deviation counts four times. So 16 times its
+//! own lateness is taken off the time: if timers are 1 ms late on average, 16 ms.
 //!
 //! Example: a link has a round trip of 0.5 ms and a deviation of 0.1 ms. Then 5 of 100 round trips
-//! are lost. A repetition takes 200 ms, so that loss costs 10 ms on average: the quality falls from
-//! 1000 to 10.9 ÷ 20.9 = 521. After three checks in a row the link is [`LinkState::Degraded`].
+//! are lost. A retransmission takes 200 ms, so that loss costs 10 ms on average: the quality falls
+//! from 1000 to 10.9 ÷ 20.9 = 521. After three checks in a row the link is [`LinkState::Degraded`].
 //!
 //! The late round trips of a single stall stay in the window for minutes. So loss counts only if
 //! the latest check with samples found new losses, or if three checks have found some.
 //!
 //! Invariants: I1 the state changes by at most one level a check, except that a member which is
-//! dead or unreachable is bad at once. I2 what was on its way while this node itself stood still
-//! says nothing: neither a paused process nor a clock that jumps accuses a link.
+//! dead or unreachable is bad at once. I2 a round trip that spans a pause of this node is ignored:
+//! neither a paused process nor a clock jump degrades a link.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -50,56 +50,56 @@ const SLACK_US: u64 = 10_000;
 /// Loss is computed over at least this many round trips, so that one loss among the first ten does
 /// not read as 10 %.
 const LOSS_SAMPLES_MIN: u64 = 50;
-/// This times its own lateness is what a node adds to the time of a message.
+/// A node's own lateness, times this factor, is the delay that it adds to a message.
 const LATENESS: u64 = 16;
 /// Measurements of connections are this old at most.
 const MEASURED_FOR: Duration = Duration::from_secs(5);
 /// Peers that are probed at one check in a mesh. In a larger one each is probed less often.
 pub(super) const PROBES_MAX: usize = 20;
-/// The same beyond a mesh, where a probe would keep up connections that nobody needs.
+/// The same beyond a mesh, where a probe would keep up unused connections.
 pub(super) const PROBES_BEYOND_MESH: usize = 2;
 /// The best time is that of this span and the one before.
 const BEST_SPAN: Duration = Duration::from_secs(1800);
 
-/// Below the first value a link falls to the level, from the second on it leaves it again.
+/// A link enters the state below the first quality, and recovers from it at the second.
 const DEGRADED: (u32, u32) = (700, 800);
 const BAD: (u32, u32) = (400, 500);
-/// Checks in a row that it takes to fall, and to rise.
+/// Consecutive checks needed for a worse state, and for a better one.
 const CHECKS_DOWN: u32 = 3;
 const CHECKS_UP: u32 = 5;
 
-/// How a link is, in one word.
+/// The overall state of a link.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub enum LinkState {
-    /// As it should be.
+    /// About as fast as its best of the last hour.
     #[default]
     Good,
-    /// Slower than it was, or it loses something.
+    /// Slower than it was, or lossy.
     Degraded,
     /// Hardly usable, or not at all.
     Bad,
 }
 
-/// What a message of 16 KiB waits for on a link; their sum decides about the quality.
+/// The delays of a 16 KiB message on a link. Their sum determines the quality.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Delays {
     /// The round trip.
     pub latency: Duration,
     /// Four times its mean deviation.
     pub jitter: Duration,
-    /// The bytes of the message, if the bandwidth is known.
+    /// The time to transmit the message, if the bandwidth is known.
     pub transfer: Duration,
-    /// Repetitions, on average.
+    /// The average delay from retransmissions.
     pub loss: Duration,
     /// The part that this node's own lateness explains. It does not count.
     pub own: Duration,
 }
 
 impl Delays {
-    /// How long a small message and its answer take, repetitions included, in units of 10 µs. The
-    /// highest value stands for all above.
+    /// How long a small message and its answer take, retransmissions included, in units of 10 µs.
+    /// It saturates at `u16::MAX`.
     pub(super) fn round_trip(&self) -> u16 {
         let took = (self.latency + self.loss).as_micros() / 10;
         u16::try_from(took).unwrap_or(u16::MAX)
@@ -125,21 +125,21 @@ impl Delays {
 pub struct Bandwidth {
     /// The highest rate at which bytes were acknowledged lately.
     pub bytes_per_second: u64,
-    /// The link was not busy lately: it carries at least this.
+    /// The link was not saturated lately, so the rate is only a lower bound.
     pub is_at_least: bool,
 }
 
-/// How this node is linked with a peer.
+/// The health of the link between this node and a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LinkHealth {
     /// The other end of the link.
     pub node: NodeId,
-    /// In one word.
+    /// Good, degraded or bad.
     pub state: LinkState,
     /// From 0 to 1000: how fast the link is, compared with its best of the last hour.
     pub quality: u32,
-    /// What the quality follows from.
+    /// The delays from which the quality is computed.
     pub delays: Delays,
     /// The last round trips.
     pub latency: Latency,
@@ -151,12 +151,12 @@ pub struct LinkHealth {
     pub relay: Option<NodeId>,
 }
 
-/// What a connection has measured by itself since it was asked last.
+/// The measurements of a connection since they were last collected.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Measurement {
     /// The other end.
     pub node: NodeId,
-    /// From sending some bytes to their acknowledgement.
+    /// Times from sending bytes to their acknowledgement.
     pub round_trips: Vec<Duration>,
     /// How fast bytes were acknowledged.
     pub bandwidth: Option<Bandwidth>,
@@ -171,7 +171,7 @@ struct Link {
     is_connected: bool,
     /// When a link that was measured before got a connection again.
     reconnected_at: Option<Time>,
-    /// A probe is on its way since then.
+    /// When the outstanding probe was sent.
     probed_at: Option<Time>,
     measured_at: Time,
     /// The best time of this span and of the last one, in microseconds; 0 if there is none.
@@ -194,7 +194,7 @@ pub(super) struct LinkMonitor {
     checked_at: Time,
     /// When the present [`BEST_SPAN`] ends.
     span_ends: Time,
-    /// Grows whenever something may read differently.
+    /// Grows whenever the reported health of a link may have changed.
     changes: u64,
     /// How late this node handles its timers, smoothed, in microseconds.
     lateness_us: u64,
@@ -240,7 +240,8 @@ impl LinkMonitor {
         (link.state != LinkState::Bad).then(|| link.health(node))
     }
 
-    /// It is reached again: its link is as it was before. The state is reported if that is new.
+    /// A member is reachable again: its link returns to its previous state. The state is reported
+    /// if that is new.
     pub(super) fn on_reachable(&mut self, node: NodeId) -> Option<LinkHealth> {
         let link = self.links.get_mut(&node)?;
         if !core::mem::take(&mut link.is_unreachable) {
@@ -282,8 +283,8 @@ impl LinkMonitor {
         self.links.get(&node)?.relay
     }
 
-    /// The members to which another one forwards; with `has_direct` only those that are reached
-    /// without it as well.
+    /// The members reached through the relay `by`; with `has_direct` only those that have a direct
+    /// connection as well.
     pub(super) fn relayed_by(&self, by: NodeId, has_direct: bool) -> impl Iterator<Item = NodeId> {
         let fits = move |link: &Link| link.relay == Some(by) && (link.is_connected || !has_direct);
         let relayed = self.links.iter().filter(move |(_, link)| fits(link));
@@ -307,7 +308,7 @@ impl LinkMonitor {
     /// This node has handled a timer `late`.
     pub(super) fn on_late(&mut self, now: Time, late: Duration) {
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
-        // A single pause must not excuse what comes after it.
+        // The cap keeps a single pause from masking later delays of the links.
         self.lateness_us = (self.lateness_us * 15 + late_us.min(2 * SLACK_US)) / 16;
         if late >= self.pause.1 || now.since(self.pause.0) > MEASURED_FOR * 2 {
             self.pause = (now, late);
@@ -391,7 +392,7 @@ impl LinkMonitor {
         findings
     }
 
-    /// Every link that something is known of, by node.
+    /// Every link that is measured or unreachable, by node.
     pub(super) fn all(&self) -> impl Iterator<Item = LinkHealth> {
         let known = self.links.iter().filter(|(_, link)| link.is_known());
         known.map(|(node, link)| link.health(node))
@@ -410,7 +411,7 @@ impl LinkMonitor {
         })
     }
 
-    /// Grows whenever [`all`](Self::all) may read differently.
+    /// Grows whenever [`all`](Self::all) may return something else.
     pub(super) fn changes(&self) -> u64 {
         self.changes
     }
@@ -445,7 +446,7 @@ impl Link {
         }
     }
 
-    /// The best time of the last hour; that of now, if it is the first.
+    /// The best time of the last hour, the current time `now_us` included.
     fn best_us(&self, now_us: u64) -> u64 {
         let known = self.best.into_iter().filter(|best| *best > 0);
         known.min().unwrap_or(now_us).min(now_us)
@@ -483,7 +484,7 @@ impl Link {
         }
         let delays = self.delays();
         let time = delays.sum_us();
-        // What is lost is never the best that a link is capable of.
+        // The best time excludes the delay from losses.
         let lossless = time - u64::try_from(delays.loss.as_micros()).unwrap_or(0);
         if self.best[0] == 0 || lossless < self.best[0] {
             self.best[0] = lossless;
@@ -511,7 +512,7 @@ impl Link {
     }
 }
 
-/// The state that a quality speaks for, one level away at most.
+/// The state that a quality indicates, one level away at most.
 fn next_state(state: LinkState, quality: u32) -> LinkState {
     match state {
         LinkState::Good if quality < DEGRADED.0 => LinkState::Degraded,
@@ -694,7 +695,7 @@ mod tests {
         );
         scenario.check(&[]);
         assert_eq!(scenario.link().loss.permille, 500);
-        // This node was paused: nobody is accused of that.
+        // This node was paused: that does not count against the link.
         scenario.now = scenario.now + INTERVAL * 4;
         scenario.check(&[]);
         assert_eq!(scenario.link().latency.samples, 2);
@@ -702,7 +703,7 @@ mod tests {
 
     /// Round trips of 1 ms take up to 13 ms, because this node handles everything 2 ms late.
     #[test]
-    fn busy_host_does_not_accuse_its_links() {
+    fn busy_host_does_not_degrade_its_links() {
         let quality_if_late = |late| {
             let mut random = Seed::from_number(9).stream(Stream::Plan);
             let mut scenario = Scenario::new();
@@ -754,10 +755,10 @@ mod tests {
         scenario.check(&[millis(1); 3]);
         let bad = scenario.monitor.on_unreachable(PEER).expect("it changed");
         assert_eq!((bad.state, bad.quality), (LinkState::Bad, 0));
-        assert_eq!(scenario.monitor.on_unreachable(PEER), None, "no news");
+        assert_eq!(scenario.monitor.on_unreachable(PEER), None, "unchanged");
         let good = scenario.monitor.on_reachable(PEER).expect("it changed");
         assert_eq!((good.state, good.quality), (LinkState::Good, 1000));
-        assert_eq!(scenario.monitor.on_reachable(PEER), None, "no news");
+        assert_eq!(scenario.monitor.on_reachable(PEER), None, "unchanged");
     }
 
     #[test]

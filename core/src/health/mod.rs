@@ -1,5 +1,5 @@
-//! Network health: which nodes reach each other, what kind of partition that shows, and how well
-//! the links carry ([`link_monitor`]).
+//! Network health: which nodes reach each other, what kind of partition that shows, and the quality
+//! of the links ([`link_monitor`]).
 //!
 //! Each node keeps a list of live members that it cannot reach: a connection to them failed, broke
 //! or, in a full mesh, was never made, and has been missing for `unreachable_after`. It publishes
@@ -13,15 +13,16 @@
 //! the link is back, both delete their key, and all report [`PartitionStatus::Whole`].
 //!
 //! In clusters larger than the mesh, connections are made when they are needed. Nodes that nobody
-//! has tried to reach are not reported. A node dials the members on its list again and again, since
-//! nothing else may do so for long, and so the list stays true.
+//! has tried to reach are not reported. A node redials the members on its list periodically to keep
+//! the list current, since other traffic to them may be rare.
 //!
-//! When no connection to a live member can be made, a third node that reaches both forwards the
-//! bytes of one ([`Output::DialThrough`]): in the example node 1 still receives from the leader 2.
-//! A node does not wait until its direct dial has failed. It asks a relay 250 ms after the
-//! connection broke, and up to two more at that interval: no list says yet who reaches whom.
-//! Such a member stays on the list, and is dialled directly until that succeeds. The messages of
-//! the hosts also take such a route where it is faster than the direct one ([`routes`]).
+//! When no connection to a live member can be made, a third node that reaches both relays the
+//! connection ([`Output::DialThrough`]): in the example node 1 still receives from the leader 2. A
+//! node does not wait until its direct dial has failed. It asks a relay 250 ms after the connection
+//! broke, and up to two more at that interval: the lists do not show yet which relay reaches the
+//! member. Such a member stays on the list, and is dialled directly until that succeeds. The
+//! messages of the hosts also take such a route where it is faster than the direct one
+//! ([`routes`]).
 //!
 //! The result is a hint. A dead process and one that is cut off look the same from here: one lost
 //! node counts as a crash, several at a time, or half of the members, as a split.
@@ -29,7 +30,7 @@
 //! Invariants: I1 a list names at most [`UNREACHABLE_MAX`] nodes. I2 only lists of live members
 //! count, and only live members on them. I3 a status is reported only after it held for `settle`,
 //! so a flapping connection is not a flapping partition. I4 a step costs no scan; the graph is
-//! judged only after a change, and at most every `settle`.
+//! judged only after a change, and at most twice per `settle`.
 
 pub mod graph;
 pub mod link_monitor;
@@ -62,17 +63,17 @@ use crate::payload::Payload;
 use crate::settings::{ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
 
-/// The gossip key under which a node publishes how well it is linked.
+/// The gossip key under which a node publishes the quality of its links.
 pub const LINKS_KEY: &str = "quorate/links";
 /// Links that a node publishes: the worst ones.
 pub const LINKS_MAX: usize = 128;
-/// How often a node publishes them at most, while their states stay.
+/// The shortest time between two publications of the links while no link changes state.
 const LINKS_INTERVAL: Duration = Duration::from_secs(60);
-/// How often it publishes them at least.
+/// The longest time between two publications of the links.
 const LINKS_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// The gossip key under which a node publishes the members it cannot reach.
 pub const UNREACHABLE_KEY: &str = "quorate/unreachable";
-/// Nodes on one list. A node that cannot reach more publishes the first ones.
+/// The most nodes on one list. If more are unreachable, a node publishes the lowest ids.
 pub const UNREACHABLE_MAX: usize = 64;
 /// The least time between two dials of one member through a relay.
 const RELAY_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -80,7 +81,7 @@ const RELAY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const EARLY_RELAYS: usize = 3;
 /// Each of them gets `unreachable_after` divided by this, before the next is asked.
 const EARLY_RELAY_DIVISOR: u32 = 16;
-/// Measurements that one input may bring.
+/// The most measurements taken from one input.
 const MEASUREMENTS_MAX: usize = 1024;
 /// A lost member that does not return counts as removed after this time.
 const LOST_FOR: Duration = Duration::from_secs(3600);
@@ -94,10 +95,10 @@ settings! {
         unreachable_after: Duration = secs(4), wan secs(15); ms(10) => secs(600);
         /// How long a partition status must hold before it is reported.
         settle: Duration = secs(2), wan secs(5); ms(10) => secs(600);
-        /// How often links are judged, and peers probed that nothing was heard of since.
+        /// How often a node checks its links, and probes those without a recent measurement.
         latency_interval: Duration = secs(5); ms(100) => secs(600);
-        /// How often the routes for the hosts' messages are compared. They go through another
-        /// member once that was faster by a fifth and 1 ms three times in a row.
+        /// How often the routes for the hosts' messages are compared. A route through another
+        /// member is taken once it was faster by a fifth and 1 ms three times in a row.
         route_interval: Duration = secs(60); ms(100) => secs(3600);
     }
 }
@@ -107,12 +108,12 @@ settings! {
 pub struct Relay {
     /// The member that forwards.
     pub node: NodeId,
-    /// The connection is for the messages of the hosts alone, because it is faster than the direct
-    /// one. Without this, there is no direct one.
+    /// True if the connection carries only the hosts' messages, because it is faster than the
+    /// direct one. False if there is no direct connection.
     pub is_detour: bool,
 }
 
-/// What health is stepped with.
+/// The inputs of health.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Time has passed.
@@ -121,7 +122,7 @@ pub enum Input {
     Member(MemberEvent),
     /// The control log has removed a node. If it was dead, no member event reports that.
     Removed(NodeId),
-    /// A connection to a node is up, and nobody forwards its bytes.
+    /// A direct connection to a node is up.
     Up(NodeId),
     /// The messages of the hosts reach a node through a relay from now on, or directly again.
     Detour {
@@ -130,7 +131,7 @@ pub enum Input {
         /// The member that forwards them.
         relay: Option<NodeId>,
     },
-    /// The direct connection to a node is gone, or else the last one.
+    /// The direct connection to a node has closed, or a relayed one that was the last.
     Down {
         /// The other end.
         node: NodeId,
@@ -139,7 +140,7 @@ pub enum Input {
     },
     /// A node may have begun to drain. Detours through it close, unless there is no direct route.
     DrainsChanged,
-    /// Nobody answered at an address.
+    /// A dial of this address failed.
     DialFailed(SocketAddr),
     /// A member published the nodes that it cannot reach; `None` when it reaches all.
     Published {
@@ -148,7 +149,7 @@ pub enum Input {
         /// Its list, as encoded.
         list: Option<Payload>,
     },
-    /// A member published how well it is linked.
+    /// A member published the quality of its links.
     LinksPublished {
         /// The member that measured the links.
         owner: Peer,
@@ -162,16 +163,16 @@ pub enum Input {
         /// The time from the probe to its answer.
         took: Duration,
     },
-    /// What the connections have measured by themselves.
+    /// Round trips and bandwidths that the transport has measured.
     Measured(Vec<Measurement>),
 }
 
-/// What health wants done, and what it has found.
+/// The actions that health requests, and the events that it reports.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
     /// Publish the list of unreachable members; `None` when there is none.
     Publish(Option<Payload>),
-    /// Publish how well this node is linked.
+    /// Publish the quality of this node's links.
     PublishLinks(Option<Payload>),
     /// Try to reach this address.
     Dial(SocketAddr),
@@ -182,11 +183,11 @@ pub enum Output {
         /// The member to reach.
         node: NodeId,
     },
-    /// Close the connection with a member that another one forwards.
+    /// Close the relayed connection to a member.
     CloseRelayed(NodeId),
     /// Measure the round trip to a member.
     Probe(NodeId),
-    /// The partition status changed, and held.
+    /// The partition status changed, and has been stable for `settle`.
     Status(PartitionStatus),
     /// The state of a link changed.
     Link(LinkHealth),
@@ -204,9 +205,10 @@ pub enum Output {
 pub struct PublishedLink {
     /// The other end.
     pub node: NodeId,
-    /// In hundredths.
+    /// The quality of the link, from 0 to 100.
     pub quality: u8,
-    /// The average round trip, in units of 10 µs; the highest value stands for all above.
+    /// The smoothed round trip including retransmissions, in units of 10 µs. It saturates at
+    /// `u16::MAX`.
     pub latency: u16,
 }
 
@@ -222,7 +224,7 @@ metrics! {
         unreachable_lists_published: Counter in Topology,
         /// Lists of unreachable members, or tables of links, that could not be read.
         unreachable_lists_malformed: Counter in Topology,
-        /// Times another member began to forward what hosts send: that was faster, or the only way.
+        /// Times the hosts' messages moved to a relayed route, as the faster or the only one.
         route_optimizations: Counter in Health,
         /// Published links whose ends disagree about the round trip: one lies, or measures badly.
         links_disputed: Counter in Health,
@@ -268,9 +270,9 @@ pub struct Health {
     monitor_timer: Timer,
     /// The links as published last, and when.
     published_links: (Vec<PublishedLink>, Time),
-    /// How well other members are linked, as they say.
+    /// The links that other members have published.
     links: LinkTable,
-    /// When a member that was dialled through a relay may be dialled that way again.
+    /// When a member that was dialled through a relay may be dialled through one again.
     relay_pauses: Timers<NodeId>,
     /// When the next of the [`EARLY_RELAYS`] is asked for a member.
     early_relays: Timers<NodeId>,
@@ -283,9 +285,9 @@ pub struct Health {
     is_graph_changed: bool,
     /// When the graph is judged next.
     graph_timer: Timer,
-    /// What was reported last.
+    /// The status reported last.
     announced: PartitionStatus,
-    /// What was found last, and since when.
+    /// The status computed last, and since when it holds.
     found: (PartitionStatus, Time),
     stats: Stats,
 }
@@ -335,7 +337,7 @@ impl Health {
         }
     }
 
-    /// Handles one input. `cluster` is as it is after it.
+    /// Handles one input. `cluster` already reflects the input.
     pub fn step(&mut self, now: Time, input: Input, cluster: &Cluster<'_>, out: &mut Vec<Output>) {
         let cx = &mut Context { now, cluster, out };
         match input {
@@ -381,7 +383,7 @@ impl Health {
         self.monitor.on_late(now, late);
     }
 
-    /// When to be stepped next.
+    /// When the next step is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         let timers = Deadline::earliest(
@@ -394,7 +396,7 @@ impl Health {
         Deadline::earliest(timers, self.graph_timer.deadline(Wake::Reachability))
     }
 
-    /// What is known of partitions.
+    /// The partition status reported last.
     #[must_use]
     pub fn status(&self) -> &PartitionStatus {
         &self.announced
@@ -421,7 +423,7 @@ impl Health {
         let is_direct = |a, b| !fails(a, b) && !fails(b, a);
         let has_majority = |bridge: Option<NodeId>| {
             let relays = || members.live_addresses().map(|(node, _)| node).chain(bridge);
-            // A route has at most one relay. Each node is its own, which is the direct route.
+            // A route has at most one relay. A node as its own relay stands for the direct route.
             let reaches = |a, b| relays().any(|relay| is_direct(a, relay) && is_direct(relay, b));
             let is_live = |node: &&NodeId| members.live_address(**node).is_some();
             let live = || nodes.iter().filter(is_live);
@@ -438,12 +440,12 @@ impl Health {
         &self.unreachable
     }
 
-    /// How well this node is linked with each peer that it has measured.
+    /// The health of the link to each peer that this node has measured.
     pub fn links(&self) -> impl Iterator<Item = LinkHealth> {
         self.monitor.all()
     }
 
-    /// How well the other members are linked, as they publish it: each link with its publisher.
+    /// The links that other members have published, each with its publisher.
     pub fn links_of_others(&self) -> impl Iterator<Item = (NodeId, PublishedLink)> {
         self.links.all()
     }
@@ -528,8 +530,8 @@ impl Health {
         }
     }
 
-    /// A node comes or goes. Its cut links count as cut until both ends have had twice the time
-    /// that they need to report them again.
+    /// A node has joined, died or left. Its cut links count as cut until both ends have had twice
+    /// the time that they need to report them again.
     fn keep_cuts_of(&mut self, cx: &Context, node: NodeId) {
         self.former_cuts.retain(|_, end| cx.now < *end);
         let mut cuts = Vec::from_iter(self.former_cuts.keys().copied());
@@ -630,7 +632,7 @@ impl Health {
         }
     }
 
-    /// Starts the time in which a connection must be made. False if it runs already.
+    /// Starts the `unreachable_after` timer. False if it is running or has already expired.
     fn await_connection(&mut self, now: Time, node: NodeId) -> bool {
         let is_new = self.missing.moment(&node).is_none() && !self.unreachable.contains(&node);
         if is_new {
@@ -945,7 +947,7 @@ fn decode(bytes: &[u8]) -> Option<BTreeSet<NodeId>> {
 }
 
 impl PublishedLink {
-    /// Whether nobody would act on the difference: it is below a tenth of the quality, and below an
+    /// Whether the difference is too small to publish: below a tenth of the quality, and below an
     /// eighth of the round trip or 1 ms.
     fn is_like(&self, old: &PublishedLink) -> bool {
         self.node == old.node

@@ -7,12 +7,12 @@
 //!
 //! Example: from n1 to n5 and back it takes 80 ms. n1 reaches n3 in 10 ms, and n3 publishes that it
 //! reaches n5 in 12 ms. After three checks n1 opens a connection with n5 that n3 forwards, and the
-//! hosts' messages take 22 ms. The nodes themselves go on talking directly, so that no election
-//! depends on n3, and the direct route goes on being measured. It serves the hosts again at once
-//! when n3 is gone, and after three checks when it is nearly as fast.
+//! hosts' messages take 22 ms. The nodes' own protocols stay on the direct connection, so no
+//! election depends on n3, and the direct route is still measured. The hosts' messages return to it
+//! at once when n3 is gone, and after three checks when it is nearly as fast.
 //!
-//! What one node publishes is a hint, and may be a lie to get at traffic. So a link counts as the
-//! slower of what its two ends publish.
+//! A published latency is a hint: a node may lie to attract traffic. So a link counts as the slower
+//! of what its two ends publish.
 //!
 //! Invariants: I1 of two members the one with the lower id chooses, so that they never choose two
 //! routes. I2 a relay connects directly: no route has two relays, and none leads in a circle. I3 a
@@ -25,7 +25,7 @@ use super::PublishedLink;
 use crate::id::NodeId;
 use crate::id_map::IdMap;
 
-/// Round trips are in units of 10 µs here. This one is unknown, or as long as can be.
+/// Round trips are in units of 10 µs here. This value means unknown or saturated.
 const NO_ROUTE: u16 = u16::MAX;
 /// A route that saves less than 1 ms is not worth the work of a relay.
 const SAVED_MIN: u16 = 100;
@@ -53,7 +53,7 @@ struct MemberLinks {
     published: Vec<(u16, u8)>,
 }
 
-/// The latency that a published link adds to a route. Nothing comes through one without quality.
+/// The latency that a published link adds to a route. A link of quality 0 is unusable.
 fn route_latency((latency, quality): (u16, u8)) -> u16 {
     if quality == 0 { NO_ROUTE } else { latency }
 }
@@ -71,8 +71,8 @@ impl MemberLinks {
     }
 }
 
-/// How the members are linked, as they publish it. Each member has an index, so that comparing
-/// routes needs no search.
+/// The links that the members have published. Each member has an index, so that comparing routes
+/// needs no search.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LinkTable {
     indices: IdMap<NodeId, u16>,
@@ -95,7 +95,7 @@ pub struct PeerPath {
 }
 
 impl LinkTable {
-    /// A node is a member: from now on its links are kept, and those of others with it.
+    /// A node is a member: the table keeps links from and to it from now on.
     pub fn add(&mut self, node: NodeId) {
         let index = u16::try_from(self.nodes.len());
         if let (Ok(index), false) = (index, self.indices.contains(&node)) {
@@ -197,7 +197,7 @@ impl LinkTable {
         })
     }
 
-    /// How long the route from one member to another takes, as both say.
+    /// How long the route from one member to another takes: the slower of the two published values.
     pub(super) fn latency(&self, from: NodeId, to: NodeId) -> u16 {
         let (Some(from), Some(to)) = (self.indices.get(&from), self.indices.get(&to)) else {
             return NO_ROUTE;
@@ -217,8 +217,8 @@ impl LinkTable {
         to_relays
     }
 
-    /// The fastest route to each member through one other, by index: how long it takes, and below
-    /// that, in 16 bits, the index of the relay, so that the least is the best.
+    /// The fastest route to each member through one other, by index. The low 16 bits hold the index
+    /// of the relay and the rest the latency, so the smallest value is the best route.
     fn fastest(&self, to_relays: &[u16]) -> Vec<u64> {
         let mut fastest = vec![u64::MAX; to_relays.len()];
         for ((relay, row), here) in (0u64..).zip(&self.rows).zip(to_relays) {
@@ -240,14 +240,14 @@ impl LinkTable {
 /// Chooses for each member the direct route or a detour through another member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DetourSelector {
-    /// Checks in a row that spoke for another route to a member, in the order of the members.
+    /// Consecutive checks that favoured another route to a member, in the order of the members.
     checks: Vec<(NodeId, u32)>,
 }
 
 impl DetourSelector {
     /// Compares all routes. `paths` are those to the members that `me` reaches directly, in their
-    /// order. Returns the members to which another route is to be taken, each with its relay;
-    /// `None` is the direct route.
+    /// order. Returns the members whose route must change, each with its relay; `None` is the
+    /// direct route.
     pub fn check(
         &mut self,
         me: NodeId,
@@ -404,7 +404,11 @@ mod tests {
             let checks = (0..3).flat_map(|_| routes.check(me, &paths, table));
             checks.collect::<Vec<_>>()
         };
-        assert_eq!(check(&table), [(far, Some(liar))], "nobody knows better");
+        assert_eq!(
+            check(&table),
+            [(far, Some(liar))],
+            "the other end has not published yet"
+        );
         assert_eq!(table.publish(far, &[link(liar, 9_000)]), 1);
         assert_eq!(table.publish(liar, &[link(far, 0)]), 1);
         assert_eq!(check(&table), []);

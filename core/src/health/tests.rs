@@ -376,7 +376,7 @@ fn measured_links_are_published_and_read_by_others() {
     assert_eq!(
         scenario.probed,
         [2, 3].map(NodeId),
-        "nothing was heard of them"
+        "they were not measured"
     );
     for (node, millis) in [(2, 1), (3, 4)] {
         let (node, took) = (NodeId(node), Duration::from_millis(millis));
@@ -455,7 +455,7 @@ fn list_of_a_member_counts_again_when_it_has_left_and_joins_in_the_same_boot() {
     );
 }
 
-/// Node 2 is to be reached through that one.
+/// The given relay forwards to node 2.
 fn relayed(relay: u64, is_detour: bool) -> (Relay, NodeId) {
     let node = NodeId(relay);
     (Relay { node, is_detour }, NodeId(2))
@@ -613,7 +613,7 @@ fn route_that_saves_little_is_not_taken() {
 }
 
 #[test]
-fn published_links_survive_their_bytes_whatever_their_ids() {
+fn published_links_round_trip_through_their_encoding_for_any_ids() {
     let link = |node| PublishedLink {
         node: NodeId(node),
         quality: 100,
@@ -623,7 +623,7 @@ fn published_links_survive_their_bytes_whatever_their_ids() {
     let bytes = PublishedLink::encode(&links).unwrap();
     assert_eq!(PublishedLink::decode(&bytes), Some(links.to_vec()));
     assert_eq!(bytes.len(), 6 * 4 + 2 * 8);
-    // The table would keep the second one when that member goes, and point at nobody.
+    // The table would keep the second one when that member goes, and point at no member.
     let twice = PublishedLink::encode(&[7, 7].map(link)).unwrap();
     assert_eq!(PublishedLink::decode(&twice), None);
 }

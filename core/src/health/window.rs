@@ -34,34 +34,34 @@ const RECURRING: u32 = 3;
 const Z_SQUARED: u64 = 38_416;
 const Z: u64 = 19_600;
 
-/// How long round trips took.
+/// Statistics of the recent round trips.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Latency {
     /// Their average.
     pub average: Duration,
-    /// 99 of 100 were at most as long.
+    /// Their 99th percentile.
     pub p99: Duration,
     /// How many there are, at most [`WINDOW`].
     pub samples: u32,
 }
 
-/// Which part of the round trips was lost, in thousandths.
+/// The share of the round trips that was lost, in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Loss {
-    /// Of those in the window.
+    /// The share measured in the window.
     pub permille: u32,
     /// The true share is at least this, with 95 % confidence.
     pub low: u32,
-    /// And at most this.
+    /// The upper bound of the same confidence interval.
     pub high: u32,
 }
 
 /// The last round trips to one peer, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Window {
-    /// In the order in which they came, and whether they count as lost.
+    /// The round trips, oldest first, and whether each counts as lost.
     ring: VecDeque<(u32, bool)>,
     lost: u32,
     /// The smoothed round trip and its mean deviation, in microseconds.
@@ -184,7 +184,8 @@ impl Window {
         }
     }
 
-    /// How many round trips were lost, and of how many. A single stall that is over does not count.
+    /// How many round trips were lost, and of how many. A single stall that has ended does not
+    /// count.
     pub(super) fn ongoing_loss(&self) -> (u64, u64) {
         let is_ongoing = self.was_lossy || self.lossy_intervals >= RECURRING;
         let lost = if is_ongoing { self.lost } else { 0 };

@@ -3,8 +3,8 @@
 //! members that only others have reported ([`Hearsay`]).
 //!
 //! Invariants: I1 the other members mark a removed node as left, and ignore all other updates about
-//! it. I2 nobody connects to it. I3 an incompatible boot is marked as left, too; the next one may
-//! be of another build.
+//! it. I2 no member connects to it. I3 an incompatible boot is marked as left, too; the next one
+//! may be of another build.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -96,17 +96,17 @@ const CONNECTIONS_MAX: usize = 256;
 ///
 /// Example: node 1 has six connections. So 8 + 6 such members may be live, and it takes 16 + 6
 /// ids of live ones. Node 7 invents 10 000, and node 1 takes 14. Each fails its probe and dies.
-/// After 22 in all, node 1 takes no further ones. When node 8 joins, node 1 ignores what others say
-/// about it, and adds it when it speaks for itself. That allows four more ids.
+/// After 22 in all, node 1 takes no further ones. When node 8 joins, node 1 ignores reports about
+/// it, and adds it when node 8 sends its own entry. That allows four more ids.
 ///
 /// Example: a thousand nodes start together. Each time node 1 has no room, it pings the members
 /// that it has taken, and their answers make room for twice as many. After 56 first contacts it has
 /// room for 8 + 56 + 32 × (56 − 24) = 1088 others. A minute later only its first contacts since
 /// then count. It keeps the members that it has.
 ///
-/// Invariants: H1 a member that speaks for itself is never ignored. H2 an ignored live member is
-/// not lost: the fingerprints differ, and a later sync brings it again. H3 only first contacts
-/// allow more ids, so a liar cannot feed the other subsystems an endless series of them.
+/// Invariants: H1 a member's own entry is never ignored. H2 an ignored live member is not lost: the
+/// fingerprints differ, and a later sync delivers it again. H3 only first contacts allow more ids,
+/// so a liar cannot feed the other subsystems an endless series of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Hearsay {
     /// The times of recent first contacts, the oldest first.

@@ -1,5 +1,5 @@
 //! Dissemination (SWIM §4.1, §4.4): a node sends each change a bounded number of times
-//! ([`RetransmitQueue`](crate::retransmit::RetransmitQueue)), on the back of probes and on gossip
+//! ([`RetransmitQueue`](crate::retransmit::RetransmitQueue)), piggybacked on probes and in gossip
 //! ticks.
 //!
 //! Invariant: the gossip timer is armed only while there is a change to send and a member to send
@@ -13,7 +13,7 @@ use crate::fixed::digits;
 use crate::id::NodeId;
 use crate::time::Time;
 
-/// Updates on the back of one probe message; keeps a probe within one small packet.
+/// Updates piggybacked on one probe message; keeps a probe within one small packet.
 const PIGGYBACK_MAX: usize = 16;
 
 impl Membership {
@@ -62,7 +62,7 @@ impl Membership {
     }
 
     /// The updates that `to` needs in any case: a suspicion that it has to refute (Lifeguard's
-    /// buddy system), and our own state when it may be wrong there.
+    /// buddy system), and this node's state if `to` may hold a stale one.
     pub(super) fn updates_for(&self, to: NodeId, about_me: bool) -> Vec<Update> {
         let state = self.table.state(to).unwrap_or(State::Alive);
         let doubted = state != State::Alive;
@@ -94,7 +94,7 @@ impl Membership {
         self.send(to, Message::Gossip(Gossip { updates }));
     }
 
-    /// The one place where messages leave.
+    /// All outgoing messages pass through here.
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
         if !message.updates().is_empty() {
             self.stats.gossip_messages_sent += 1;

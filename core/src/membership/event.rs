@@ -18,32 +18,32 @@ use crate::time::{Deadline, Time, Wake};
 pub enum MemberEvent {
     /// A node is now a live member.
     Joined(Member),
-    /// It is suspected.
+    /// A member is suspected.
     Suspected {
         /// The suspected boot.
         peer: Peer,
         /// The accuser and the confirmers.
         evidence: Evidence,
     },
-    /// It is alive after all.
+    /// A suspect turned out to be alive.
     Refuted {
         /// The boot that refuted.
         peer: Peer,
     },
-    /// It is declared dead.
+    /// A member is declared dead.
     Died {
         /// The dead boot.
         peer: Peer,
         /// The accuser and the confirmers.
         evidence: Evidence,
     },
-    /// It left by itself, or a newer boot of it was seen.
+    /// A member left voluntarily, or a newer boot of it was seen.
     Left {
         /// The boot that ended.
         peer: Peer,
     },
-    /// It listens elsewhere now. After a lie or its correction, it may be its zone or its being a
-    /// witness that has changed instead.
+    /// A member has a new address. After a forged update or its correction, its zone or witness
+    /// flag may have changed instead.
     Moved {
         /// The boot that moved.
         peer: Peer,
@@ -82,16 +82,16 @@ pub enum Notice {
         /// The member that suspected this node.
         accuser: Option<NodeId>,
     },
-    /// A member does not let us in.
+    /// A member rejects this node's join.
     JoinRejected {
         /// The member that rejects this node.
         by: NodeId,
-        /// Why it does.
+        /// The reason for the rejection.
         reason: Reason,
     },
     /// A message broke a rule; it was ignored.
     PeerFault {
-        /// Who sent it.
+        /// The sender of the message.
         from: NodeId,
         /// What was wrong.
         fault: PeerFault,
@@ -105,11 +105,11 @@ pub enum PeerFault {
     TooManyUpdates,
     /// More members than `MEMBERS_MAX`.
     TooManyMembers,
-    /// An acknowledgement nobody asked for.
+    /// An `Ack` or `Nack` that matches no probe of this node.
     UnexpectedAck,
-    /// An incarnation that its node can hardly have reached since it was last heard of.
+    /// An incarnation that is implausibly far above the last known one.
     IncarnationLeap,
-    /// A comparison of tables with other parts than ours.
+    /// A `Sync` with the wrong number of parts.
     MalformedSync,
 }
 
@@ -125,7 +125,7 @@ pub struct View {
     pub number: u64,
     /// Live members now, this node included.
     pub size: u64,
-    /// Stands for who they are: nodes with equal fingerprints have equal live members.
+    /// A hash of the live members: nodes with equal fingerprints have equal live members.
     pub fingerprint: u64,
     /// Boots that are members now and were not.
     pub joined: Vec<Member>,
@@ -135,8 +135,8 @@ pub struct View {
     pub died: Vec<Peer>,
 }
 
-/// What a node was in the last view; what it is now, the table knows. Small, because every member
-/// is a change for a node that joins.
+/// The state of a node in the last view; the table holds its current state. Kept small, because a
+/// joining node has one for every member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Change {
     /// Its boot that was a member.
@@ -151,18 +151,18 @@ struct Change {
 ///
 /// Every change is reported as an event at once. In addition, a *view* sums up the changes since
 /// the last one. It waits until nothing has changed for one probe period and nobody is suspected,
-/// because where one suspicion has become a death and others still run, more deaths are to come. So
-/// the view of a single crash follows one probe period after the death, and ten simultaneous
-/// crashes share one view. After several deaths it waits for two periods, because the probes find
-/// the last of many crashes late.
+/// because suspicions that still run after a death usually end in more deaths. So the view of a
+/// single crash follows one probe period after the death, and ten simultaneous crashes share one
+/// view. After several deaths it waits for two periods, because the probes find the last of many
+/// crashes late.
 ///
 /// Invariants: V1 the views of a node, added up, are its live members at the moment of the last
 /// one. V2 numbers rise by one, and no view is empty. V3 no change waits longer than
 /// [`HELD_PERIODS_MAX`] probe periods, whatever flaps meanwhile. V4 a burst costs memory in
 /// proportion to itself.
 ///
-/// Deliberately absent: agreement. A number counts the views of one node. What two nodes can
-/// compare is the fingerprint: equal ones stand for equal live members.
+/// Deliberately absent: agreement. A number counts the views of one node. Two nodes can compare
+/// only fingerprints: equal ones mean equal live members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Views {
     number: u64,

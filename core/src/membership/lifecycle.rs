@@ -2,7 +2,7 @@
 //! and back again. Then its connections, and how it finds seeds and lost members ([`Rejoin`]).
 //!
 //! Invariants: I1 nothing is sent while waiting. I2 every join and every leave is answered exactly
-//! once. I3 a node that leaves suspects nobody; once gone it only answers probes and syncs.
+//! once. I3 a leaving node suspects no member; once gone it only answers probes and syncs.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -119,7 +119,7 @@ impl Membership {
         self.leave_timer.set(now + self.config.leave_timeout);
         let mut members = self.draw_live(DIRECT_LEAVES_MAX);
         // A connected member accepts a leave only from the leaving node, and does not gossip one
-        // that it hears from others. One that is listed as dead may have just come back.
+        // that it receives from others. One that is listed as dead may have just come back.
         let is_missing = |it: &NodeId| {
             self.table.state(*it).is_some_and(|it| it != State::Left) && !members.contains(it)
         };
@@ -150,8 +150,8 @@ impl Membership {
         }
     }
 
-    /// Back after a leave in the same process. What was known is old by now: suspects get their
-    /// time again.
+    /// Rejoins after a leave in the same process. The table is stale by now, so all suspicion
+    /// timeouts restart.
     fn become_returned(&mut self, now: Time) {
         self.lifecycle = match self.was_started {
             true => Lifecycle::Running,
@@ -163,13 +163,13 @@ impl Membership {
     }
 }
 
-/// Seeds that sources of addresses have found, all together; further ones are ignored.
+/// The most seeds kept from all discovery sources together; further ones are ignored.
 pub const DISCOVERED_MAX: usize = 1024;
 /// Peers that may wait for a full sync because they connected before the start.
 const EARLY_PEERS_MAX: usize = 64;
 /// Addresses tried each time the timer fires.
 const REACHED_PER_FIRING: usize = 2;
-/// Candidates looked at for one of them.
+/// Dead members examined to find one such address.
 const LOOKED_AT_MAX: usize = 8;
 /// How many of the members that died last are dialled more often.
 const LATEST_DEAD: usize = 8;
@@ -221,8 +221,8 @@ struct Seed {
     address: SocketAddr,
     /// The node that answered there, which may announce another address.
     node: Option<NodeId>,
-    /// The sources that name it; it is dropped when the last one takes it back. `None` stands for
-    /// the host, which never does.
+    /// The sources that list it; it is dropped when the last one withdraws it. `None` stands for
+    /// the host, which never withdraws a seed.
     sources: BTreeSet<Option<u32>>,
 }
 
@@ -250,7 +250,7 @@ impl Seed {
 /// firing dials at most [`REACHED_PER_FIRING`] of them, and all get their turn whatever
 /// the size of the cluster. R3 the pause never exceeds `rejoin_interval_max`. R4 a member that left
 /// is not dialled. A seed is an address, not a member: it is dialled for ever, because a restarted
-/// seed that knows nobody waits for exactly that. Only the removal of its node ends this.
+/// seed knows no members and waits to be dialled. Only the removal of its node ends this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Rejoin {
     seeds: Vec<Seed>,
@@ -262,7 +262,7 @@ pub(super) struct Rejoin {
     timer: Timer,
     /// The pause after the next firing.
     pause: Option<Duration>,
-    /// The table's change count when it was last looked through; `None` after a change here.
+    /// The table's change count when `poll_rejoin` last ran; `None` after a change here.
     looked_at: Option<u64>,
 }
 
@@ -414,7 +414,7 @@ impl Membership {
         }
     }
 
-    /// One more seed, while running.
+    /// Adds a seed, and dials it if this node is running.
     pub(super) fn on_seek(&mut self, address: SocketAddr) {
         if address == self.me.address {
             return;
@@ -428,7 +428,7 @@ impl Membership {
         }
     }
 
-    /// A source of addresses looked again.
+    /// A discovery source has reported its current addresses.
     pub(super) fn on_discovered(&mut self, source: u32, addresses: Vec<SocketAddr>) {
         let others = addresses.into_iter().filter(|it| *it != self.me.address);
         for address in self.rejoin.replace_seeds(source, &others.collect()) {
@@ -468,8 +468,8 @@ impl Membership {
         self.rejoin.looked_at = None;
     }
 
-    /// Arms the timer exactly while someone is missing. Looks through the seeds only when something
-    /// changed.
+    /// Arms the timer exactly while a seed is missing or a member is dead. Scans the seeds only
+    /// after a change.
     pub(super) fn poll_rejoin(&mut self, now: Time) {
         let changes = self.table.changes();
         if self.rejoin.looked_at == Some(changes) {
@@ -531,7 +531,7 @@ impl Membership {
     }
 
     /// The next dead member's address that is not chosen already, not our own and not taken over by
-    /// a live member. Adds the parts of the members that it looks at to `parts`.
+    /// a live member. Adds the parts of the members that it examines to `parts`.
     fn next_dead(&mut self, chosen: &[SocketAddr], parts: &mut u64) -> Option<SocketAddr> {
         for _ in 0..self.table.dead().len().min(LOOKED_AT_MAX) {
             let node = self.draw_latest_dead().or_else(|| self.dead_in_turn())?;

@@ -1,25 +1,26 @@
 //! Merges updates from other members into the table (SWIM §4.2), and reports member events.
 //!
-//! Invariants: I1 the belief about a node only rises in the lattice (incarnation first, then alive
-//! < suspect < dead < left), so replayed and reordered updates are harmless and all tables
-//! converge. I2 the events about one node alternate: `Joined`, then `Left` or `Died`, then `Joined`
-//! again; `Suspected` and `Refuted` alternate between them. I3 nobody but this node raises its own
-//! incarnation, and it does so above every accusation (`refutation`).
+//! Invariants: I1 the entry of a node only rises in the lattice (incarnation first, then alive <
+//! suspect < dead < left), so replayed and reordered updates are harmless and all tables converge.
+//! I2 the events about one node alternate: `Joined`, then `Left` or `Died`, then `Joined` again;
+//! `Suspected` and `Refuted` alternate between them. I3 only this node raises its own incarnation,
+//! and it raises it above every accusation (`refutation`).
 //!
 //! A suspicion counts only once a second member has confirmed it. An example: node 5 of five is cut
 //! off for a minute. It gets no answer, neither from members nor from relays, and so it declares
 //! the others dead without a confirmation. On its return:
 //!
-//! 1. It reports nodes 2 to 4 dead to node 1. Node 1 ignores that, since nobody confirms it.
+//! 1. It reports nodes 2 to 4 dead to node 1. Node 1 ignores that, since no member confirms it.
 //! 2. Node 1 reports them alive. Node 5 withdraws its unconfirmed deaths, which is an
-//!    exception to I1: nobody else ever believed them.
+//!    exception to I1: no other node ever accepted them.
 //! 3. Node 1 reports node 5 itself dead, with confirmations. Node 5 refutes that, by I3.
 //!
 //! Reports from other members cannot end the boot of a connected member that still answers.
 //! Otherwise one liar could invent confirmations, and so move that member's roles and vote. An
-//! example: node 5 lies that node 2 has left, or runs in a newer boot. Node 1 notes that, and
-//! believes it when its connection to node 2 ends. Node 5 lies that node 2 is dead. Node 1 suspects
-//! node 2, asks it, and gets an answer (`suspicion`). Node 2 itself is believed at once.
+//! example: node 5 lies that node 2 has left, or runs in a newer boot. Node 1 stores the report,
+//! and applies it when its connection to node 2 ends. Node 5 lies that node 2 is dead. Node 1
+//! suspects node 2, probes it, and gets an answer (`suspicion`). Updates from node 2 itself apply
+//! at once.
 //!
 //! Repeated lies can raise a member's incarnation too far for it to refute. The member then sends
 //! its own entry, and receivers accept it although its incarnation is lower. This is the second
@@ -27,10 +28,10 @@
 //! A node that has used up its refutations counts them from 0 again, and corrects the others in the
 //! same way.
 //!
-//! An address, a zone, being a witness and the levels known belong to a boot, and are fixed at its
-//! start: they are taken from a higher incarnation only, so that no two tables can disagree about
-//! them for good. A node that is connected with the boot takes another zone, witness flag or levels
-//! only from that boot itself: roles and routes follow from them.
+//! The address, zone, witness flag and feature levels belong to a boot, and are fixed at its start:
+//! they are taken from a higher incarnation only, so that no two tables can disagree about them
+//! permanently. A node that is connected with the boot takes another zone, witness flag or levels
+//! only from that boot itself: roles and routes depend on them.
 
 use alloc::vec::Vec;
 
@@ -41,7 +42,7 @@ use super::{Member, MemberEvent, Membership, PeerFault};
 use crate::id::{CLOCK_BOOT_MAX, Incarnation, NodeId};
 use crate::time::Time;
 
-/// Members that must confirm a failure independently before a third one believes it.
+/// Members that must confirm a failure independently before a third one accepts it.
 const CONFIRMATIONS_NEEDED: usize = 2;
 
 /// This many process starts, or refutations, may have passed unseen at any time.
@@ -53,13 +54,13 @@ const STARTS_LEAP_MAX: u64 = 1 << 20;
 const REFUTATIONS_LEAP_MAX: u64 = 1 << 16;
 /// Boots from this one on are refused, even if a node reports one of itself.
 const BOOT_MAX: u64 = CLOCK_BOOT_MAX + CLOCK_BOOT_MAX / 2;
-/// Live members among which one is looked for that can make room.
+/// Live members sampled to find one that can be evicted from a full table.
 const ROOM_SAMPLE: usize = 8;
-/// The connection to a boot that is over ends within this many probe periods. An older report of
-/// its end was false.
+/// The connection to a boot that has ended closes within this many probe periods. An older report
+/// of its end was false.
 const POSTPONED_PERIODS: u32 = 30;
 
-/// True when the belief `new` overrides `old`.
+/// True when the entry `new` overrides `old`.
 fn supersedes(new: (Incarnation, State), old: (Incarnation, State)) -> bool {
     new > old
 }
@@ -74,15 +75,15 @@ fn leap(from: Incarnation, to: Incarnation) -> (u64, u64) {
     }
 }
 
-/// Whether a node can come from one incarnation to another without anybody seeing those between.
+/// Whether a node can plausibly advance from one incarnation to another unobserved.
 fn is_possible_leap(from: Incarnation, to: Incarnation) -> bool {
     let (starts, refutations) = leap(from, to);
     starts <= STARTS_LEAP_MAX && refutations <= REFUTATIONS_LEAP_MAX
 }
 
 impl Membership {
-    /// Takes piggybacked and gossiped updates. True when the sender holds a belief about us that it
-    /// must correct.
+    /// Merges piggybacked and gossiped updates. True when the sender's entry for this node needs a
+    /// correction.
     pub(super) fn merge(&mut self, now: Time, from: NodeId, updates: Vec<Update>) -> bool {
         let mut about_me = false;
         let mut full = false;
@@ -114,8 +115,8 @@ impl Membership {
         }
         let is_declared_dead = update.state == State::Dead && self.is_confirmed(&update, known);
         if let Some(known) = known.filter(|it| self.is_contradicted(now, from, &update, it)) {
-            // The end of its boot waits for the connection to end. Its death is an accusation,
-            // which it can refute.
+            // A report that its boot has ended waits until the connection closes. A report of its
+            // death becomes a suspicion, which it can refute.
             if known.peer() != update.peer() || update.state == State::Left {
                 self.postponed.insert(node, (now, from, update));
                 return true;
@@ -176,7 +177,7 @@ impl Membership {
         true
     }
 
-    /// This node's own verdict on the incarnation of a member that it knows.
+    /// Declares a new state for the current incarnation of a known member.
     pub(super) fn declare(
         &mut self,
         now: Time,
@@ -254,7 +255,7 @@ impl Membership {
         }
     }
 
-    /// Takes what waited for the end of a member's connection.
+    /// Applies the report that was postponed until a member's connection closed.
     pub(super) fn learn_postponed(&mut self, now: Time, node: NodeId) {
         let span = self.config.probe_interval * POSTPONED_PERIODS;
         if let Some((since, from, update)) = self.postponed.remove(&node)
@@ -264,8 +265,8 @@ impl Membership {
         }
     }
 
-    /// The table is full, perhaps of members that somebody has invented. A member without a
-    /// connection to this node makes room for one that speaks for itself.
+    /// The table is full, perhaps of invented members. Evicts a member without a connection to this
+    /// node, to make room for a node that has sent its own entry.
     fn make_room(&mut self, now: Time) {
         let mut sample = self.draw_live(ROOM_SAMPLE).into_iter();
         let unconnected = sample.find(|node| !self.is_connected(*node));
@@ -297,7 +298,7 @@ impl Membership {
         update.evidence.take_if(|_| update.state == State::Alive);
     }
 
-    /// Whether an accusation names enough members, together with what is known here.
+    /// Whether an accusation names enough members, together with the evidence held here.
     fn is_confirmed(&self, update: &Update, known: Option<Known>) -> bool {
         let received = || update.evidence.iter().flat_map(Evidence::names);
         let named = received().filter(|name| *name != update.node);
@@ -309,8 +310,8 @@ impl Membership {
         named.count() + unnamed.count() >= CONFIRMATIONS_NEEDED
     }
 
-    /// Whether nobody has confirmed this node's own suspicion of a member, which is taken back then
-    /// if the member turns out to be alive.
+    /// Whether this node's own suspicion of a member has no confirmation. Such a suspicion is
+    /// withdrawn when the member is reported alive.
     #[must_use]
     pub fn is_unconfirmed(&self, node: NodeId) -> bool {
         let evidence = self.table.evidence(node);
@@ -383,7 +384,7 @@ mod tests {
 
     const STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
 
-    /// One row per state told, one column per state held: is the belief replaced at an equal
+    /// One row per received state, one column per held state: is the entry replaced at an equal
     /// incarnation?
     #[test]
     fn updates_supersede_by_incarnation_then_by_state() {

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::id::{Incarnation, LogIndex, NodeId, Peer, Zone};
 use crate::level::{Incompatible, LevelRange};
 
-/// The most updates one message carries. Bounds what a peer can make us do per message: the longest
-/// update has about 200 bytes, so no message exceeds 64 KiB and no update is too large for one.
-/// When many nodes join at once, fewer and longer messages mean fewer connections to random
+/// The most updates one message carries. Bounds the work that a peer can cause per message: the
+/// longest update has about 200 bytes, so no message exceeds 64 KiB and no update is too large for
+/// one. When many nodes join at once, fewer and longer messages mean fewer connections to random
 /// members.
 pub const UPDATES_MAX: usize = 256;
 
@@ -70,45 +70,45 @@ impl Evidence {
     }
 }
 
-/// What is believed of a member, in the order of the SWIM lattice at one incarnation (SWIM §4.2).
+/// The state of a member, in the order of the SWIM lattice at one incarnation (SWIM §4.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum State {
-    /// Answers, or is believed to.
+    /// Not suspected of having failed.
     Alive,
     /// Did not answer; may refute.
     Suspect,
     /// Declared dead; comes back only with a higher incarnation.
     Dead,
-    /// Left by itself; comes back only with a higher incarnation.
+    /// Left voluntarily; comes back only with a higher incarnation.
     Left,
 }
 
 impl State {
-    /// True for members that take part: the alive, and the suspect who may still refute.
+    /// True for `Alive`, and for `Suspect`, since a suspect may still refute.
     #[must_use]
     pub const fn is_live(self) -> bool {
         matches!(self, State::Alive | State::Suspect)
     }
 }
 
-/// One belief about one member: the unit of dissemination.
+/// The state of one member, as the sender knows it: the unit of dissemination.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Update {
     /// The member it is about.
     pub node: NodeId,
     /// The incarnation it is about.
     pub incarnation: Incarnation,
-    /// What is believed.
+    /// The state of the member in that incarnation.
     pub state: State,
     /// Where the member listens.
     pub address: SocketAddr,
     /// Its failure domain.
     pub zone: Option<Zone>,
-    /// It votes without holding data of the application.
+    /// It votes but holds no application data.
     pub is_witness: bool,
     /// Which feature levels its build knows.
     pub levels: LevelRange,
-    /// Who accused it, for `Suspect` and `Dead`.
+    /// The accuser and the confirmers, for `Suspect` and `Dead`.
     pub evidence: Option<Evidence>,
 }
 
@@ -123,26 +123,26 @@ impl Update {
 /// The messages of the membership protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
-    /// "Are you there?" (SWIM §3.1)
+    /// A direct probe (SWIM §3.1).
     Ping(Ping),
-    /// "I am."
+    /// The answer to a probe.
     Ack(Ack),
     /// A request for an indirect probe. (SWIM §3.1)
     PingReq(PingReq),
     /// A relay's negative answer: "the target did not answer me either, but I am alive" (Lifeguard
     /// §IV-A).
     Nack(Nack),
-    /// "Here is all I know; tell me all you know."
+    /// One page of the sender's member list. Requests the receiver's whole list in return.
     Join(Join),
     /// One page of the answer to `Join`.
     JoinReply(JoinReply),
     /// Updates on their own, between probes.
     Gossip(Gossip),
-    /// "Our tables differ; here are my fingerprints."
+    /// The sender's fingerprints, after it has found that the two member lists differ.
     Sync(Sync),
-    /// "These parts differ; here are mine."
+    /// The sender's entries in the parts that differ.
     SyncReply(SyncReply),
-    /// "You may not join." The connection ends after it.
+    /// The receiver may not join. The connection closes after this message.
     JoinRejected(JoinRejected),
 }
 
@@ -193,7 +193,7 @@ pub struct Ping {
 pub struct Ack {
     /// The number of the probe it answers.
     pub probe: u64,
-    /// Who is alive: the sender, or the target a relay asked for us.
+    /// The node that answered: the sender, or the target that the sender probed as a relay.
     pub alive: NodeId,
     /// Its incarnation.
     pub incarnation: Incarnation,
@@ -224,7 +224,7 @@ pub struct Nack {
 /// The opening of a full exchange. Large clusters send several, all but the last with `more`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Join {
-    /// What the sender believes, itself included.
+    /// The sender's member list, its own entry included.
     pub updates: Vec<Update>,
     /// Another page follows.
     pub more: bool,
@@ -233,7 +233,7 @@ pub struct Join {
 /// The answering half of a full exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JoinReply {
-    /// What the sender believes, itself included.
+    /// The sender's member list, its own entry included.
     pub updates: Vec<Update>,
     /// Another page follows.
     pub more: bool,
@@ -246,7 +246,7 @@ pub struct Gossip {
     pub updates: Vec<Update>,
 }
 
-/// The opening of a comparison: two tables whose fingerprints differed, as an [`Ack`] showed.
+/// Opens a comparison of two member lists, after an [`Ack`] showed different fingerprints.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Sync {
     /// The fingerprint of each of the `PARTS` of the sender's table.
@@ -255,14 +255,14 @@ pub struct Sync {
     pub updates: Vec<Update>,
 }
 
-/// One page of what the sender believes in the parts that differ.
+/// One page of the sender's entries in the parts that differ.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SyncReply {
     /// One bit per part that differs.
     pub parts: u64,
-    /// The receiver is asked for its own beliefs in those parts.
+    /// The receiver is asked for its own entries in those parts.
     pub asks: bool,
-    /// What the sender believes there.
+    /// The sender's entries in those parts.
     pub updates: Vec<Update>,
     /// Another page follows.
     pub more: bool,
@@ -274,7 +274,7 @@ pub struct SyncReply {
 pub enum Reason {
     /// Another live process uses the same node id, and was first.
     #[error(
-        "a live process at {by} goes by the same node id; give this one a certificate of another \
+        "a live process at {by} uses the same node id; give this node a certificate with another \
          id, or stop the other"
     )]
     NameTaken {
@@ -283,7 +283,7 @@ pub enum Reason {
     },
     /// The node was removed by the control log.
     #[error(
-        "the node was removed from the cluster (log entry {at}); add_node on a member lets it in \
+        "the node was removed from the cluster (log entry {at}); add_node on a member admits it \
          again"
     )]
     Removed {

@@ -11,12 +11,12 @@
 //! 4. If n3 wakes up in time, it raises its incarnation and announces that it is alive, which
 //!    overrides the suspicion. Otherwise the timeout ends, and the members declare n3 dead.
 //!
-//! Its output is a hint: nothing destructive may follow from it alone.
+//! The member list is a hint: no destructive action may rely on it alone.
 //!
 //! Invariants: I1 nothing is sent before [`Input::Started`]. I2 events about one node alternate
 //! (see [`MemberEvent`]). I3 the cost of a step does not grow with the size of the cluster, except
 //! for a full exchange. I4 every collection a peer can grow is bounded. I5 any partition re-merges,
-//! however long it lasted. Each file states its own share of these.
+//! however long it lasted. Each file states the invariants that it upholds.
 //!
 //! Layout: `probe` (direct and indirect; local health), `suspicion` (its timeout), `merge` (updates
 //! about others) and `refutation` (updates about this node), `admission` (which nodes may be
@@ -76,8 +76,8 @@ use crate::seed::Random;
 use crate::settings::{ms, secs, settings};
 use crate::time::{Deadline, Time, Timer, Timers, Wake};
 
-/// The most members one node knows, dead and left ones included. Bounds what peers can make it
-/// remember.
+/// The most members one node knows, dead and left ones included. Bounds the memory that peers can
+/// make it use.
 pub const MEMBERS_MAX: usize = 16_384;
 
 settings! {
@@ -108,11 +108,11 @@ settings! {
         /// The longest pause between two such attempts: bounds how late a healed partition
         /// re-merges. With many dead members, that takes several attempts.
         rejoin_interval_max: Duration = secs(8), wan secs(30), local secs(4); ms(100) => secs(3600);
-        /// How long `join` may take before it is answered with a refusal (dialling goes on).
+        /// How long `join` may take before it returns an error. The node continues to dial.
         join_timeout: Duration = secs(10); ms(100) => secs(600);
         /// How long a node that leaves waits until its vote is handed over; after that it stays a
         /// member. Also how long it hands over sessions before that, how long it waits for its
-        /// transactions, and how long the news that it has left may take to spread.
+        /// transactions, and how long it gossips its leave.
         leave_timeout: Duration = secs(5), wan secs(15); ms(100) => secs(600);
         /// Dead and left members remembered; the oldest are forgotten beyond that.
         tombstones_max: usize = 4096; 16 => 65_536;
@@ -139,20 +139,20 @@ settings! {
     }
 }
 
-/// A member as this node believes it to be.
+/// A member, as this node's member list records it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
     /// The id in its certificate.
     pub node: NodeId,
-    /// Its boot and refutation.
+    /// Its boot and the number of its refutations.
     pub incarnation: Incarnation,
-    /// What is believed of it.
+    /// Whether it is alive, suspect, dead or has left.
     pub state: State,
     /// Where it listens.
     pub address: SocketAddr,
     /// Its failure domain.
     pub zone: Option<Zone>,
-    /// It votes without holding data of the application: no role and no request goes there.
+    /// A witness votes but holds no application data, so it gets no roles and no requests.
     pub is_witness: bool,
     /// Which feature levels its build knows.
     pub levels: LevelRange,
@@ -167,13 +167,13 @@ impl Member {
     }
 }
 
-/// What membership receives.
+/// The inputs of membership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Time has passed.
     Tick,
-    /// The own boot record is durable: probing, gossip and joining may begin. Until then nothing is
-    /// sent.
+    /// This node's boot record is durable: probing, gossip and joining may begin. Until then
+    /// nothing is sent.
     Started,
     /// A message over an authenticated connection.
     Received {
@@ -192,41 +192,42 @@ pub enum Input {
         /// True when this side dialled.
         dialed: bool,
     },
-    /// A connected node answered at another address: the connection with it stays as it is.
+    /// A connected node answered at another address. The existing connection is kept.
     Alias {
         /// The connected node.
         node: NodeId,
         /// Where it was dialled.
         address: SocketAddr,
     },
-    /// The last connection to a node is gone. No verdict by itself: the next probe decides.
+    /// The last connection to a node is gone. This alone causes no suspicion: the next probe
+    /// decides.
     LinkDown {
         /// The other end.
         node: NodeId,
     },
-    /// Nobody listens where a node was: its process has ended.
+    /// A node's address refuses connections, so its process has ended.
     Refused {
         /// The member that refused the connection.
         node: NodeId,
     },
-    /// Reach a cluster through these addresses and keep trying for ever.
+    /// Join a cluster through these addresses, and retry indefinitely.
     Join {
         /// Addresses of members.
         seeds: Vec<SocketAddr>,
     },
-    /// Leave the cluster; the answer comes when the leave is disseminated or `leave_timeout` is
-    /// over.
+    /// Leave the cluster. [`Output::LeaveDone`] follows when the leave is disseminated or
+    /// `leave_timeout` expires.
     Leave,
-    /// Connect to a node at this address and keep trying for ever, as for a seed; there is no
-    /// answer.
+    /// Connect to a node at this address and retry indefinitely, as for a seed. No output reports
+    /// the result.
     Seek {
         /// Where it listens.
         address: SocketAddr,
     },
-    /// What a source of addresses knows now, in place of what it knew before: seeds, as for `Seek`.
-    /// At most [`DISCOVERED_MAX`] are kept.
+    /// The current addresses of a discovery source, which replace its previous ones. They are
+    /// seeds, as for `Seek`. At most [`DISCOVERED_MAX`] are kept.
     Discovered {
-        /// Which source; the host numbers them.
+        /// The number that the host has given the source.
         source: u32,
         /// Where members may listen.
         addresses: Vec<SocketAddr>,
@@ -238,13 +239,13 @@ pub enum Input {
     },
     /// The removed nodes to reject, each with the entry of the control log that removed it.
     Removed(BTreeMap<NodeId, LogIndex>),
-    /// The feature level in force: nobody is a member whose build does not know it.
+    /// The feature level in force. A node whose build does not know it cannot be a member.
     Level(Level),
     /// The death that began flap damping was not this node's fault: refute it now.
     CancelFlapDamping,
 }
 
-/// What membership wants done, and the facts it has learnt.
+/// The actions that membership requests, and the events that it reports.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
     /// Send to a node; may be lost.
@@ -263,7 +264,7 @@ pub enum Output {
     MemberEvent(MemberEvent),
     /// The net change since the last view.
     View(View),
-    /// A node is no member, because its build does not know the feature level in force.
+    /// A node is excluded, because its build does not know the feature level in force.
     Incompatible {
         /// The incompatible node.
         node: NodeId,
@@ -274,14 +275,14 @@ pub enum Output {
     Rejected {
         /// The member that rejects this node.
         by: NodeId,
-        /// Why it does.
+        /// The reason for the rejection.
         reason: Reason,
     },
     /// The pending `Join` ended.
     Joined(JoinOutcome),
-    /// The pending `Leave` is spread, or its time is over.
+    /// The pending `Leave` is disseminated, or has timed out.
     LeaveDone,
-    /// A member answered a ping of ours, not through a relay.
+    /// A member answered a ping of this node directly, not through a relay.
     RoundTrip {
         /// The member that answered.
         node: NodeId,
@@ -297,7 +298,7 @@ pub enum Output {
 pub enum JoinOutcome {
     /// A member accepted this node.
     Accepted,
-    /// Nobody answered in time, or a `Leave` came first.
+    /// No seed answered in time, or a `Leave` cancelled the join.
     NobodyAnswered,
     /// A member rejects this node.
     Rejected(Reason),
@@ -313,7 +314,7 @@ metrics! {
         ack_count: Counter in Topology,
         /// Probes answered through a relay only.
         indirect_ack_count: Counter in Topology,
-        /// Answers of relays that the target of a probe did not answer them either.
+        /// Nacks received: a relay got no answer from the target of a probe either.
         nack_count: Counter in Topology,
         /// Suspicions started, by any member.
         suspect_count: Counter in Topology,
@@ -321,9 +322,9 @@ metrics! {
         refutation_count: Counter in Topology,
         /// Probes that failed directly and through every relay.
         failed_ping_count: Counter in Topology,
-        /// Messages sent that spread what nodes know of each other.
+        /// Gossip messages sent, about members or the shared state.
         gossip_messages_sent: Counter in Topology,
-        /// Messages received that spread what nodes know of each other.
+        /// Gossip messages received, about members or the shared state.
         gossip_messages_received: Counter in Topology,
         /// Comparisons of the member list with another node that this node began.
         sync_count: Counter in Topology,
@@ -343,7 +344,8 @@ pub struct Membership {
     random: Random,
     stats: Stats,
     lifecycle: Lifecycle,
-    /// The boot record is durable. `lifecycle` does not tell: a node can leave before that.
+    /// The boot record is durable. `lifecycle` does not show this, because a node can leave
+    /// earlier.
     was_started: bool,
     table: Table,
     /// The members whose latest change is still to be disseminated.
@@ -364,11 +366,11 @@ pub struct Membership {
     seeds_at_start: Vec<SocketAddr>,
     /// Peers that connected before the start, and wait for a full sync.
     early_peers: BTreeSet<NodeId>,
-    /// The member through which this node joins: its cluster already knows what it sends.
+    /// The member through which this node joins: its updates need no dissemination.
     joining_through: Option<NodeId>,
     /// Until then, a message from an unknown peer starts no sync.
     unknown_peer_allowed_at: Time,
-    /// Reports that the boot of a connected member is over, with their time and sender. They wait
+    /// Reports that the boot of a connected member has ended, with their time and sender. They wait
     /// until the connection ends: see `is_contradicted`.
     postponed: BTreeMap<NodeId, (Time, NodeId, Update)>,
     /// Members whose last connection has just ended, and until when they count as connected.
@@ -376,7 +378,7 @@ pub struct Membership {
     hearsay: Hearsay,
     /// The members that report a later boot of this node, and when each last did.
     later_boot_reports: BTreeMap<NodeId, Time>,
-    /// Until then, this node believes no large leap of an incarnation.
+    /// Until then, this node accepts no large leap of an incarnation.
     leap_allowed_at: Time,
     /// The last [`Input::Removed`].
     removed: BTreeMap<NodeId, LogIndex>,
@@ -468,7 +470,7 @@ impl Membership {
         mem::swap(&mut self.out, out);
     }
 
-    /// When to be stepped next.
+    /// When the next step is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         self.deadline
@@ -521,7 +523,7 @@ impl Membership {
         self.table.live().sample(count, None, random)
     }
 
-    /// Puts a member into the list, for the tests of those who read it.
+    /// Puts a member into the list, for the tests of other subsystems.
     #[cfg(test)]
     pub(crate) fn set_member(&mut self, member: Member) {
         let node = member.node;
@@ -534,7 +536,7 @@ impl Membership {
         self.config.probe_interval
     }
 
-    /// What is believed of one node.
+    /// The entry of one node in the member list.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Option<Member> {
         self.table.member(node)
@@ -546,7 +548,7 @@ impl Membership {
         self.table.contains(node)
     }
 
-    /// Grows with every change of the member list: while it stays, the list need not be read again.
+    /// A counter of the changes of the member list. While it is unchanged, so is the list.
     #[must_use]
     pub fn changes(&self) -> u64 {
         self.table.changes()
@@ -609,7 +611,8 @@ impl Membership {
 
     fn on_message(&mut self, now: Time, from: NodeId, message: Message) {
         if let Some(incompatible) = self.incompatible(from, &message) {
-            // Members that have not applied the level yet still believe what it says of this node.
+            // Members that have not applied the level yet still accept the sender's updates about
+            // this node.
             let mut about_me = message.updates().to_vec();
             about_me.retain(|it| it.node == self.me.node);
             self.merge(now, from, about_me);
@@ -635,7 +638,7 @@ impl Membership {
         }
     }
 
-    /// Fires what is due, then arms what is needed.
+    /// Fires the timers that are due, then arms those that are needed.
     fn on_timers(&mut self, now: Time) {
         if self.join_timer.fire(now) {
             // The node keeps trying its seeds.
@@ -646,7 +649,8 @@ impl Membership {
             Lifecycle::Running => {
                 self.on_probe_timeout(now);
                 self.on_relay_timer(now);
-                // A failed probe may confirm a suspicion whose shortened time is over already.
+                // A failed probe may confirm a suspicion whose shortened timeout has already
+                // expired.
                 self.on_period_timer(now);
                 self.on_suspicion_timer(now);
                 self.on_flap_damping_timer(now);

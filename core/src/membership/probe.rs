@@ -5,17 +5,17 @@
 //! ([`Relays`]), and the score by which it distrusts its own timeouts ([`LocalHealth`]).
 //!
 //! Invariants: I1 at most one probe of our own is outstanding. I2 one timer for the period, one for
-//! the direct phase. I3 a broken connection advances a probe but is no verdict, and the extra
+//! the direct phase. I3 a broken connection advances a probe but causes no suspicion, and the extra
 //! probes stay below one per period.
 //!
 //! A node in bad health probes up to nine times slower, so that it does not accuse others of its
-//! own slowness. A node that receives nothing at all probes at the usual pace: no member is left to
-//! hear its accusations, and the node must find out soon whom it has lost.
+//! own slowness. A node that receives nothing at all probes at the usual pace: no member receives
+//! its accusations, and the node must soon find out which members it has lost.
 //!
 //! A process that has ended needs no such timeouts, since its machine refuses connections. An
 //! example: node 3 of five is killed. Its connections close, node 1 dials it again and is refused,
 //! and so are nodes 2, 4 and 5, which node 1 asks as relays. Node 3 is dead after some 2 ms,
-//! without a suspicion. A relay that gets an answer is right: then only node 1 cannot reach it.
+//! without a suspicion. If a relay gets an answer, node 3 stays alive: only node 1 cannot reach it.
 //!
 //! Deliberately absent: a second channel for datagrams. All messages share one connection per pair
 //! of nodes, which is reliable while it lasts, so memberlist's "stream ping" has no counterpart.
@@ -58,7 +58,7 @@ pub(super) struct Prober {
     first_number: u64,
     period: Timer,
     probe_timeout: Timer,
-    /// The last direct pings and when they left, for their round trips.
+    /// The last direct pings and when they were sent, for their round trips.
     sent: VecDeque<(u64, NodeId, Time)>,
     urgent: BTreeSet<NodeId>,
     /// The last probe was out of turn, so the next is not: flapping connections must not starve the
@@ -86,7 +86,7 @@ impl Prober {
         self.last_number
     }
 
-    /// The number for a direct ping that leaves now, and whose round trip is measured.
+    /// The number for a direct ping that is sent now, and whose round trip is measured.
     fn next_timed_number(&mut self, now: Time, target: NodeId) -> u64 {
         if self.sent.len() >= SENT_MAX {
             self.sent.pop_front();
@@ -105,7 +105,7 @@ impl Prober {
         Some(now.since(left))
     }
 
-    /// The machine of a member takes connections.
+    /// The machine of a member accepts connections.
     pub(super) fn on_link_up(&mut self, peer: Peer) {
         self.refused.remove(&peer);
         if let Some(probe) = &mut self.outstanding {
@@ -201,8 +201,8 @@ impl Membership {
         }
     }
 
-    /// The relay is alive and got no answer from the target: a confirmation. When all relays say
-    /// so, the probe has failed, and the rest of the period need not pass.
+    /// The relay is alive and got no answer from the target: a confirmation. When all relays have
+    /// sent one, the probe has failed, and the rest of the period need not pass.
     pub(super) fn on_nack(&mut self, now: Time, from: NodeId, nack: Nack) {
         self.send_answer(now, from, false, false);
         if !self.prober.was_issued(nack.probe) {
@@ -243,7 +243,7 @@ impl Membership {
             self.prober.was_urgent = false;
             self.prober.period.set(now);
         } else {
-            // Whether its machine refuses connections is known before its turn comes.
+            // This ping shows before the member's turn whether its machine refuses connections.
             self.re_probe(node);
         }
     }
@@ -360,8 +360,8 @@ impl Membership {
         }
     }
 
-    /// Arms the period exactly while there is someone to probe. The first one is drawn, so that
-    /// nodes which start together do not probe together.
+    /// Arms the period timer exactly while there is a member to probe. The first period is random,
+    /// so that nodes which start together do not probe together.
     pub(super) fn poll_probe(&mut self, now: Time) {
         if !self.table.live().is_empty() && !self.prober.period.is_set() {
             let low = self.config.probe_interval / 10;
@@ -440,7 +440,7 @@ impl Membership {
         }
     }
 
-    /// Pings a member for the sake of the round trip alone: no answer is no suspicion.
+    /// Pings a member only to measure the round trip. A missing answer causes no suspicion.
     pub(super) fn on_measure(&mut self, now: Time, target: NodeId) {
         if self.is_running() && self.table.is_live(target) {
             let probe = self.prober.next_timed_number(now, target);
@@ -494,7 +494,7 @@ impl Membership {
         };
         let is_direct = from == alive;
         if received < update.incarnation {
-            // Only the node's own entry may lower a belief: ours may hold a forged address.
+            // Only the node's own entry may lower its incarnation: ours may hold a forged address.
             if is_direct && update.state == State::Alive {
                 self.send_gossip(alive, Vec::from([update]));
             }
@@ -502,7 +502,7 @@ impl Membership {
             (update.incarnation, update.state, update.evidence) = (received, State::Alive, None);
             self.learn(now, from, update);
         } else if is_direct {
-            // A new boot may have another address, which its own update will tell.
+            // A new boot may have another address, which its own update will carry.
             self.sync_with_unknown_peer(now, alive);
         }
     }
@@ -537,7 +537,7 @@ impl Relays {
         self.timers.deadline(Wake::ProbeTimeout)
     }
 
-    /// The target cannot answer: the requests for it are due.
+    /// The target cannot answer, so its indirect probes time out now.
     pub(super) fn end(&mut self, now: Time, target: NodeId) {
         for (number, probe) in &self.probes {
             if probe.target == target {

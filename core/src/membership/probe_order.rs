@@ -13,11 +13,11 @@ use alloc::vec::Vec;
 use crate::id::NodeId;
 use crate::seed::Random;
 
-/// Where the place of each member in the order is kept: with the member, in the table.
+/// Stores each member's position in the order. The table keeps it in the member's entry.
 pub(super) trait Slots {
-    /// The place of a member, if it has one.
+    /// The position of a member, if it has one.
     fn slot(&self, node: NodeId) -> Option<usize>;
-    /// Notes the place of a member.
+    /// Sets the position of a member.
     fn set_slot(&mut self, node: NodeId, slot: Option<usize>);
 }
 

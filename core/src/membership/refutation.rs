@@ -14,9 +14,9 @@ use super::{Membership, Notice, PeerFault};
 use crate::id::{Incarnation, NodeId};
 use crate::time::{Deadline, Time, Timer, Wake};
 
-/// At most this many members must report to a node that it has run in a later boot.
+/// The most reports that a node needs before it accepts that it has run in a later boot.
 const LATER_BOOT_REPORTS_MAX: usize = 5;
-/// They must do so within this many probe periods.
+/// The reports must arrive within this many probe periods.
 const LATER_BOOT_PERIODS: u32 = 60;
 
 impl Membership {
@@ -29,7 +29,7 @@ impl Membership {
         let is_later_boot = update.incarnation.boot() > self.me.incarnation.boot();
         let last_report = self.later_boot_reports.get(&from).filter(|_| is_later_boot);
         if last_report.is_some_and(|at| now.since(*at) < self.config.probe_timeout) {
-            // The sender repeats its belief in reply to each correction.
+            // The sender repeats its report in reply to each correction.
             return false;
         }
         if is_later_boot && !self.has_forgotten_boot(now, from) {
@@ -52,8 +52,9 @@ impl Membership {
 
     /// Records that `from` reports a later boot of this node. Returns true once most members, or
     /// [`LATER_BOOT_REPORTS_MAX`] in a large cluster, have reported one. This node then takes a
-    /// higher boot, which ends its present one for all others. A member that is gone no longer
-    /// counts. An unknown one does, because a node with an empty disk knows nobody at first.
+    /// higher boot, so all other members consider its present boot ended. A member that is gone no
+    /// longer counts. An unknown one does, because a node with an empty disk knows no members at
+    /// first.
     fn has_forgotten_boot(&mut self, now: Time, from: NodeId) -> bool {
         let span = self.config.probe_interval * LATER_BOOT_PERIODS;
         self.later_boot_reports.insert(from, now);
@@ -86,7 +87,7 @@ impl Membership {
         }
     }
 
-    /// Flap damping is over: the node refutes its death.
+    /// Refutes this node's death when flap damping ends.
     pub(super) fn on_flap_damping_timer(&mut self, now: Time) {
         if let Some(accusation) = self.flap_damping.fire(now, self.config.probe_interval) {
             self.become_alive_above(accusation);
@@ -114,7 +115,7 @@ impl Membership {
     pub(super) fn become_alive_above(&mut self, accusation: Incarnation) {
         let boot = self.me.incarnation.max(accusation).boot();
         let above = self.me.incarnation.above(accusation);
-        // The next boot would be another process to all members.
+        // All members would take the next boot for another process.
         self.me.incarnation = match above.boot() == boot {
             true => above,
             false => Incarnation::of_boot(boot),
@@ -148,9 +149,9 @@ const RESET_AFTER: u32 = 300;
 /// only after it has received messages for a while without a break, and each time for longer. Five
 /// minutes without a death reset the count.
 ///
-/// A death does not count when the node hears of it from the member that reported the last one:
-/// otherwise one liar could keep it a suspect for good. Nor does a node wait that has kept its
-/// quorum during a partition: the other side has declared it dead.
+/// A death does not count when the same member reported the previous one: otherwise one liar could
+/// keep the node a suspect permanently. A node that has kept its quorum during a partition does not
+/// wait either: only the other side has declared it dead.
 ///
 /// Invariants: D1 only this node's own refutation waits; updates about others are not affected, so
 /// tables converge as usual. D2 the first two deaths cost nothing: a partition heals at once. D3
@@ -209,7 +210,8 @@ impl FlapDamping {
         now.since(self.last_contact)
     }
 
-    /// The wait is over: the incarnation to rise above. Not while no message arrives.
+    /// Returns the incarnation to rise above once the wait has ended. The wait restarts if no
+    /// messages arrive.
     pub(super) fn fire(&mut self, now: Time, period: Duration) -> Option<Incarnation> {
         if !self.until.fire(now) {
             return None;
@@ -222,7 +224,8 @@ impl FlapDamping {
         self.accusation.take()
     }
 
-    /// Takes back the death that began the wait. Returns the incarnation to rise above.
+    /// Cancels the wait, and no longer counts the death that began it. Returns the incarnation to
+    /// rise above.
     pub(super) fn cancel(&mut self) -> Option<Incarnation> {
         let accusation = self.accusation.take()?;
         self.deaths -= 1;
@@ -235,7 +238,7 @@ impl FlapDamping {
         self.accusation.is_some()
     }
 
-    /// Begins anew, after a leave.
+    /// Ends the wait, after a leave.
     pub(super) fn clear(&mut self) {
         self.accusation = None;
         self.until.stop();
@@ -271,14 +274,14 @@ mod tests {
         assert!(!flap_damping.on_death(at(70), SECOND, NodeId(70), one));
         assert!(
             !flap_damping.on_death(at(71), SECOND, NodeId(71), one.above(one)),
-            "the same"
+            "the same wait"
         );
         flap_damping.on_contact(at(72), SECOND);
         assert_eq!(flap_damping.fire(at(74), SECOND), None);
         assert_eq!(
             flap_damping.fire(at(75), SECOND),
             None,
-            "a break begins it again"
+            "a silence restarts the wait"
         );
         flap_damping.on_contact(at(76), SECOND);
         assert_eq!(flap_damping.fire(at(77), SECOND), Some(one.above(one)));
@@ -288,7 +291,7 @@ mod tests {
         assert_eq!(flap_damping.fire(at(89), SECOND), None);
         assert_eq!(flap_damping.fire(at(90), SECOND), Some(one));
         let may_refute = flap_damping.on_death(at(390), SECOND, NodeId(390), one);
-        assert!(may_refute, "forgiven");
+        assert!(may_refute, "the count was reset");
     }
 
     #[test]

@@ -9,12 +9,12 @@
 //! refutes. Any other member begins to probe only near the end of its timeout, in case it has
 //! missed the refutation.
 //!
-//! The word of others does not end the membership of a node that answers. Where a connection to the
-//! suspect is up, this node probes it like a confirmer, and declares it dead only after two probes
-//! without an answer: one can be lost with a connection that is being replaced. An example: node 5
-//! lies to node 1 that node 2 is dead, and names nodes 3 and 4 as confirmations. Node 1 suspects
-//! node 2 and sends it a probe. Node 2 answers within a millisecond and refutes. Had it been dead,
-//! node 1 would have probed again after 250 ms, and believed node 5 after 500 ms.
+//! Reports from other members do not end the membership of a node that answers. Where a connection
+//! to the suspect is up, this node probes it like a confirmer, and declares it dead only after two
+//! probes without an answer: one can be lost with a connection that is being replaced. An example:
+//! node 5 lies to node 1 that node 2 is dead, and names nodes 3 and 4 as confirmations. Node 1
+//! suspects node 2 and sends it a probe. Node 2 answers within a millisecond and refutes. Had it
+//! been dead, node 1 would have probed again after 250 ms, and believed node 5 after 500 ms.
 //!
 //! Invariants: I1 a member is suspect in the table exactly when a suspicion is held here. I2 a
 //! confirmation counts once. I3 the timeout only shrinks, with these exceptions:
@@ -35,8 +35,9 @@ use crate::fixed::log10_permille;
 use crate::id::NodeId;
 use crate::time::{Deadline, Time, Timers, Wake};
 
-/// What is left of the time between the longest and the shortest, in thousandths, by the possible
-/// confirmations (rows) and the existing ones (columns): `1 - log(c + 1) / log(k + 1)`.
+/// The remaining share of the span between the longest and the shortest timeout, in thousandths, by
+/// the possible confirmations (rows) and the existing ones (columns):
+/// `1 - log(c + 1) / log(k + 1)`.
 const LEFT_PERMILLE: [[u32; CONFIRMATIONS_MAX + 1]; CONFIRMATIONS_MAX + 1] = [
     [0, 0, 0, 0],
     [1000, 0, 0, 0],
@@ -76,7 +77,7 @@ impl SuspicionTimeout {
 /// A probe of a suspect that this node is connected with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Check {
-    /// Without an answer by then, the word of others is enough.
+    /// Without an answer by then, the reports of other members are enough.
     until: Time,
     is_answered: bool,
 }
@@ -114,7 +115,7 @@ pub(super) enum Due {
     ReProbe(NodeId),
     /// The timeout has grown with the local health score.
     Postponed,
-    /// The suspicion timeout is over.
+    /// The suspicion timeout has expired.
     Expired(NodeId, Evidence),
 }
 
@@ -126,7 +127,7 @@ pub(super) struct Suspicions {
 }
 
 impl Suspicions {
-    /// True when nobody is suspected.
+    /// True when no member is suspected.
     pub(super) fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
@@ -212,8 +213,8 @@ impl Suspicions {
         }
     }
 
-    /// The first suspicion that is due, if any; `timeout` as of now, `pause` until the next probe
-    /// of the suspect.
+    /// The first suspicion that is due, if any. `timeout` is the current suspicion timeout, and
+    /// `pause` the time until the next probe of the suspect.
     pub(super) fn fire(
         &mut self,
         now: Time,
@@ -228,7 +229,7 @@ impl Suspicions {
         if suspicion.ends_at() > now {
             suspicion.re_probe_at = suspicion.re_probe_at.map(|_| now + pause);
         } else if let Some(check) = suspicion.check.as_mut().filter(|check| check.is_answered) {
-            // It lives, but could not refute yet.
+            // The suspect is alive, but could not refute yet.
             check.is_answered = false;
             check.until = now + pause;
             suspicion.re_probe_at = Some(now + pause / 2);
@@ -259,7 +260,7 @@ impl Suspicions {
         }
     }
 
-    /// When the first suspicion needs something.
+    /// When the first suspicion timer is due.
     pub(super) fn deadline(&self) -> Option<Deadline> {
         self.timers.deadline(Wake::Suspicion)
     }
@@ -389,7 +390,7 @@ mod tests {
         );
         assert!(
             !suspicions.confirm(suspect, suspect),
-            "nobody accuses itself"
+            "a suspect cannot confirm its own suspicion"
         );
         for (confirmer, at) in [(2, 3500), (3, 2040), (4, 1000)] {
             assert!(suspicions.confirm(suspect, NodeId(confirmer)));
@@ -435,7 +436,7 @@ mod tests {
         assert_eq!(
             due(&suspicions),
             Some(1000),
-            "a time that is over already fires at once"
+            "a deadline in the past fires at once"
         );
         assert!(matches!(
             over(&mut suspicions, 2500),
@@ -467,7 +468,7 @@ mod tests {
         assert_eq!(due(&suspicions), Some(12_000));
         assert!(
             matches!(over(&mut suspicions, 12_000), Some(Due::Expired(..))),
-            "well again"
+            "healthy again"
         );
     }
 

@@ -62,8 +62,8 @@ fn paginate(updates: impl Iterator<Item = Update>) -> Pages {
 
 impl Membership {
     /// A connection that this node dialled is up. A new peer, or one through which this node joins,
-    /// gets a full sync. A peer that is dead or left here gets a sync, which tells it so. A live
-    /// member needs none: its answers to probes show whether the tables differ.
+    /// gets a full sync. A peer that is dead or left in this table gets a sync, which reports that
+    /// state to it. A live member needs none: its answers to probes show whether the tables differ.
     pub(super) fn start_sync(&mut self, peer: Peer) {
         let known = self.table.known(peer.node);
         if self.join_timer.is_set() || known.is_none_or(|member| member.peer() != peer) {
@@ -84,8 +84,8 @@ impl Membership {
 
     /// Opens a full sync.
     pub(super) fn send_join(&mut self, to: NodeId) {
-        // A node that knows nobody learns from `to` only what the cluster knows already, so it need
-        // not disseminate it.
+        // If this node knows no members, the cluster already has all updates that `to` returns, so
+        // they need no dissemination.
         if self.table.live().is_empty() {
             self.joining_through = Some(to);
         }
@@ -147,7 +147,7 @@ impl Membership {
         }
     }
 
-    /// Sends our updates of the parts that differ, and asks for the other's.
+    /// Sends our updates of the parts that differ, and asks for the peer's.
     pub(super) fn on_sync(&mut self, now: Time, from: NodeId, sync: Sync) {
         if sync.parts.len() != PARTS {
             self.fault(from, PeerFault::MalformedSync);
@@ -160,9 +160,9 @@ impl Membership {
         self.send_pages(from, parts, true, self.pages_of(parts));
     }
 
-    /// The other's beliefs in the parts that differ.
+    /// Merges the peer's entries in the parts that differ.
     pub(super) fn on_sync_reply(&mut self, now: Time, from: NodeId, reply: SyncReply) {
-        // The answer holds only what was known before: the rest came from the sender.
+        // The answer holds only the entries from before the merge: the sender has the rest.
         let answer = (reply.asks && !reply.more).then(|| self.pages_of(reply.parts));
         // A peer's `ask_for_parts` is not an answer to this node's join.
         let is_request = reply.asks && reply.parts != 0 && reply.updates.is_empty();
@@ -202,8 +202,7 @@ impl Membership {
         paginate(self.table.updates(|_| true))
     }
 
-    /// This node's beliefs about the members of some parts: the one place beside a full sync that
-    /// looks through the whole table.
+    /// This node's entries in some parts. Apart from a full sync, only this scans the whole table.
     fn pages_of(&self, parts: u64) -> Pages {
         if parts == 0 {
             return paginate(core::iter::empty());

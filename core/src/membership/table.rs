@@ -1,9 +1,9 @@
 //! The member table and its indices, each kept up to date by one change at a time, so that no step
 //! scans all members.
 //!
-//! The table only stores what this node believes; `merge` decides which update supersedes which. It
-//! is compact, because every node holds every member: about 140 bytes each, and what few members
-//! have (a zone, an accusation) is stored apart.
+//! The table only stores entries; `merge` decides which update supersedes which. It is compact,
+//! because every node holds every member: about 140 bytes each, and rare fields (a zone, an
+//! accusation) are boxed.
 //!
 //! Invariants: I1 this node is always in the table, and in no index. I2 the probe order holds
 //! exactly the other live (alive or suspect) members. I3 at most `tombstones_max` others are dead
@@ -60,7 +60,7 @@ fn number_of(address: SocketAddr) -> u64 {
     }
 }
 
-/// What few members have.
+/// Fields that few members need.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ColdFields {
     /// The evidence against it, while it is suspect or dead.
@@ -69,7 +69,7 @@ struct ColdFields {
     written: u64,
 }
 
-/// What is stored of one member.
+/// The stored form of one member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Entry {
     incarnation: Incarnation,
@@ -85,7 +85,7 @@ struct Entry {
     is_hearsay: bool,
 }
 
-/// What is believed of a member, without its zone.
+/// A member's identity, state and address, cheap to copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) node: NodeId,
@@ -197,12 +197,12 @@ impl Table {
         self.entries.contains(&node)
     }
 
-    /// What is believed of a node.
+    /// The entry of a node.
     pub(super) fn known(&self, node: NodeId) -> Option<Known> {
         self.entries.get(&node).map(|entry| entry.known(node))
     }
 
-    /// What is believed of a node, if it is live.
+    /// The entry of a node, if it is live.
     pub(super) fn known_live(&self, node: NodeId) -> Option<Known> {
         self.known(node).filter(|known| known.state.is_live())
     }
@@ -217,7 +217,7 @@ impl Table {
         self.state(node).is_some_and(State::is_live)
     }
 
-    /// What is believed of a node, its zone as well.
+    /// The full entry of a node, its zone included.
     pub(super) fn member(&self, node: NodeId) -> Option<Member> {
         self.entries.get(&node).map(|entry| entry.member(node))
     }
@@ -244,12 +244,12 @@ impl Table {
         self.live.draw(random, &mut self.entries)
     }
 
-    /// What distinguishes this table from another.
+    /// The fingerprints by which two tables are compared.
     pub(super) fn merkle_tree(&self) -> &MerkleTree {
         &self.merkle_tree
     }
 
-    /// The size of the cluster as far as it lives, this node included.
+    /// The number of live members, this node included.
     pub(super) fn size(&self) -> u64 {
         self.live.len() as u64 + 1
     }
@@ -333,7 +333,7 @@ impl Table {
         }
     }
 
-    /// Replaces what is believed of `member.node`. A new member is known by hearsay at first.
+    /// Replaces the entry of `member.node`. A new member is known by hearsay at first.
     pub(super) fn set(&mut self, member: Member, evidence: Option<Evidence>) {
         let (node, state) = (member.node, member.state);
         self.changes += 1;

@@ -1,7 +1,7 @@
-//! Who may do what at a node: one table of rights.
+//! Access control at a node: one table of rights.
 //!
-//! A certificate says of which kind its holder is: a node, an operator or a client. The holder may
-//! do what [`RULES`] allows for its kind.
+//! A certificate states the kind of its holder: a node, an operator or a client. The holder may do
+//! what [`RULES`] allows for its kind.
 //!
 //! An example: `client-billing` asks n1 to remove n3. [`Right::of`] that command is `administer`,
 //! which clients do not have, so n1 refuses it.
@@ -30,7 +30,7 @@ pub enum Right {
     Join,
     /// To send to the host.
     Send,
-    /// To read what the cluster knows.
+    /// To read the cluster's state.
     Read,
     /// To write registers.
     Write,
@@ -47,7 +47,7 @@ pub struct Rule {
     pub name: &'static str,
     /// What it allows.
     pub allows: &'static str,
-    /// Who has it.
+    /// The kinds of holders that have it.
     pub holders: &'static [Kind],
 }
 
@@ -99,12 +99,12 @@ impl Right {
         self.rule().holders.contains(&kind)
     }
 
-    /// What it takes to ask a node for a command.
+    /// The right that is needed to send a command to a node.
     #[must_use]
     pub fn of(command: &Command) -> Right {
         match command {
-            // Only a node's own host decides these. A request number that another end chose could
-            // pass for a request of this node, which would then have no effect.
+            // Only a node's own host decides these. A request number that a remote caller chose
+            // could pass for a request of this node, which would then have no effect.
             Command::Join { .. }
             | Command::Discovered { .. }
             | Command::Measured(_)
@@ -133,11 +133,11 @@ impl Right {
         }
     }
 
-    /// What it takes to put a command into the control log.
+    /// The right that is needed to put a command into the control log.
     #[must_use]
     pub fn to_propose(command: &control::Command) -> Right {
         match command {
-            // Nodes compare their replies, and halt what differs.
+            // Nodes compare their replies, and halt a replica that differs.
             control::Command::Machine(command)
                 if matches!(command.operation, MachineOperation::Check { .. }) =>
             {

@@ -23,8 +23,8 @@
 //!   applies all that was committed when it reached the removal. A node also waits while its log
 //!   holds an admission that it has not applied, as after a start from a snapshot.
 //! * I2: every `AddNode` is answered exactly once.
-//! * I3: only a voter that the own log names can end a rejection before the admission is applied.
-//!   Such a voter could as well claim to lead, and send the entry.
+//! * I3: only a voter that this node's log names can end a rejection before the admission is
+//!   applied. Such a voter could just as well claim to lead, and send the entry.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -43,7 +43,7 @@ use crate::wire::Message;
 /// Nodes that are being added at a time.
 const ADDING_MAX: usize = 64;
 
-/// The nodes being added, and the removals that are not in force. Membership has the others.
+/// The nodes being added, and the removals that are not in force. Membership holds those that are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Admission {
     adding: BTreeMap<NodeId, (Ticket, SocketAddr)>,
@@ -87,14 +87,15 @@ impl Node {
         self.membership.removed().get(&node).copied()
     }
 
-    /// Whether this node's removal by the entry `at` is undone. A member that lags still rejects it
-    /// for that, and the host must not take this for a reason to stop.
+    /// Whether this node's removal by the entry `at` is undone. A lagging member still rejects the
+    /// node because of that entry, and the host must not treat this as a reason to stop.
     pub(super) fn was_admitted_after(&self, at: LogIndex) -> bool {
         let (me, state) = (self.config.node, self.control.state());
         state.applied() > at && state.removed().get(&me) != Some(&at)
     }
 
-    /// Dials a node until it is a member, and answers then. A certain refusal is answered at once.
+    /// Dials a node until it is a member, and answers then. A refusal that is known already is sent
+    /// at once.
     pub(super) fn on_add_node(&mut self, ticket: Ticket, node: NodeId, address: SocketAddr) {
         let member = self.membership.member(node);
         // The removal comes first: a removed voter is a live member until it has lost its vote.

@@ -4,7 +4,7 @@
 //! While proposals wait, the node's deadline is now, so the driver ticks it as soon as no other
 //! event is ready. A single proposal is not delayed, many share the cost, and no timer is needed.
 //!
-//! * I1. They reach consensus in the order in which they came, whatever else is proposed.
+//! * I1. Proposals reach consensus in the order of their arrival, whatever else is proposed.
 //! * I2. A batch is flushed when it reaches the limits of one message. Raft splits any excess.
 //! * I3. A batch requests no tick while Raft has no room for it and the oldest proposal is
 //!   internal. I1 and I2 still flush it. Otherwise back-to-back placements of sessions would fill a
@@ -65,8 +65,9 @@ impl Batch {
     }
 }
 
-/// The proposals that this leader has passed to consensus, beside their bytes: it decodes none of
-/// them again. They leave when they are applied or rejected, or when it steps down.
+/// The proposals that this leader has passed to consensus, with their encodings, so that it need
+/// not decode them again. They are removed when they are applied or rejected, or when the leader
+/// steps down.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Proposed(VecDeque<(Payload, Arc<Envelope>)>);
 
@@ -82,7 +83,7 @@ impl Proposed {
         self.0.remove(at).map(|(_, envelope)| envelope)
     }
 
-    /// The proposal that consensus has rejected: one of the last.
+    /// Takes a proposal that Raft has rejected. It is a recent one, so the search runs backwards.
     pub(super) fn take_rejected(&mut self, data: &Payload) -> Option<Arc<Envelope>> {
         match self.0.iter().rposition(|(own, _)| own == data) {
             Some(at) => self.0.remove(at).map(|(_, envelope)| envelope),

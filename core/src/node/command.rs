@@ -21,10 +21,10 @@ use crate::voters::Voters;
 
 /// A request of the host. Each is answered exactly once, under its ticket.
 ///
-/// What only reads a node belongs in [`View`](super::View), not here. The exceptions have callers
-/// without a view: remote clients ask for `Members` and `Status`, and scenarios also for `Role`.
-/// `Read` and `ReadState` return data that is too large to publish after every step. `ReadLatest`,
-/// `ConfirmRead` and `Backup` wait for other nodes or for the host.
+/// An operation that only reads a node belongs in [`View`](super::View), not here. The exceptions
+/// have callers without a view: remote clients ask for `Members` and `Status`, and scenarios also
+/// for `Role`. `Read` and `ReadState` return data that is too large to publish after every step.
+/// `ReadLatest`, `ConfirmRead` and `Backup` wait for other nodes or for the host.
 ///
 /// Recordings and remote clients encode a variant by its position, so a new one goes last.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -39,10 +39,11 @@ pub enum Command {
     Leave,
     /// Put a command through the control log. Answered when it is applied.
     Propose {
-        /// Who asks, and which request it is, when the host retries by itself; otherwise the node
-        /// numbers it. Take the id from [`control::outside_client`], so that it is no node's.
+        /// The client id and request id, for a host that retries by itself; with `None` the node
+        /// assigns them. Take the client id from [`control::outside_client`], so that it cannot
+        /// collide with the ids of a node.
         request: Option<(ClientId, RequestId)>,
-        /// What is asked.
+        /// The command to propose.
         command: control::Command,
     },
     /// Transfer leadership. Only the leader can; answered when the other node campaigns with this
@@ -51,36 +52,36 @@ pub enum Command {
         /// To this voter; `None` for the most up-to-date one.
         to: Option<NodeId>,
     },
-    /// Who is known to be in the cluster.
+    /// List the members that this node knows.
     Members,
-    /// Who leads, and whether there is a quorum.
+    /// Get the node's status, including the leader and whether there is a quorum.
     Status,
-    /// Who holds a role, as far as this node has applied the log.
+    /// Get the holder of a role, as far as this node has applied the log.
     Role {
         /// The name of the role, such as `orders/primary`.
         role: RoleName,
     },
-    /// What a register holds, as far as this node has applied the log.
+    /// Read a register, as far as this node has applied the log.
     Read {
         /// The name of the register.
         key: String,
     },
-    /// What a register holds, with everything that was acknowledged anywhere before this was asked.
-    /// The leader asks a majority whether it still leads; any other node asks the leader what it
-    /// must see, and answers when it has applied as much.
+    /// Read a register linearizably: the result includes every write that any node acknowledged
+    /// before this command. The leader confirms its leadership with a majority. Any other node asks
+    /// the leader for a read index, and answers when it has applied that index.
     ReadLatest {
         /// The name of the register.
         key: String,
     },
-    /// Nothing but the confirmation that [`ReadLatest`](Self::ReadLatest) waits for: what the host
-    /// reads from then on holds everything that was acknowledged before this was asked.
+    /// Perform only the read index step of [`ReadLatest`](Self::ReadLatest). A later read of the
+    /// host's own state then sees every write that was acknowledged before this command.
     ConfirmRead,
-    /// The next part of what a state machine of the host saved, as
-    /// [`MachineWork::Save`](super::MachineWork::Save) asked.
+    /// Deliver the next part of a state machine's saved state, in response to
+    /// [`MachineWork::Save`](super::MachineWork::Save).
     MachineSaved {
         /// The state machine that saved it.
         machine: MachineName,
-        /// As of which entry.
+        /// The index that `MachineWork::Save` named.
         index: LogIndex,
         /// The bytes that follow those of the previous part.
         part: Payload,
@@ -99,24 +100,24 @@ pub enum Command {
         /// A key that `SetState` wrote.
         key: String,
     },
-    /// Change what this node offers to those that distribute requests.
+    /// Change the offer that this node publishes for load distribution.
     Offer(balance::Change),
-    /// What nodes wrote about themselves, as far as it is known here.
+    /// Read the state that nodes publish about themselves, as far as gossip has delivered it here.
     ReadState {
-        /// Of one node, or of all.
+        /// The node whose state to read; `None` for all nodes.
         of: Option<NodeId>,
-        /// Only keys that begin so.
+        /// Only keys with this prefix are returned.
         prefix: String,
     },
-    /// What a source of addresses (a name, a LAN) knows now, in place of what it knew before: seeds
-    /// that are tried for ever. Answered at once.
+    /// Replace the addresses of one discovery source (a name, a LAN). The node uses them as seeds,
+    /// and never stops trying them. Answered at once.
     Discovered {
-        /// Which source; the host numbers them.
+        /// The number that the host has assigned to the source.
         source: u32,
         /// Where members may listen.
         addresses: Vec<SocketAddr>,
     },
-    /// What the host's connections have measured by themselves. Answered at once.
+    /// Report the measurements that the host's connections have taken themselves. Answered at once.
     Measured(Vec<Measurement>),
     /// Dial a node until it is a member. Answered when it is one.
     AddNode {
@@ -125,11 +126,11 @@ pub enum Command {
         /// Where it listens.
         address: SocketAddr,
     },
-    /// A part of the replicated state: the control state and those of the host's state machines.
-    /// For the first one a snapshot is taken, with all that this node has applied, and the answer
-    /// waits for it. That takes as long as the host needs to save its state machines.
+    /// Read a part of a backup: the control state and the states of the host's state machines. For
+    /// the first part, the answer waits for a snapshot of everything that this node has applied.
+    /// That takes as long as the host needs to save its state machines.
     Backup {
-        /// The bytes before the part.
+        /// The offset of the part, in bytes.
         offset: u64,
     },
 }
@@ -143,9 +144,9 @@ pub enum Answer {
     Left,
     /// The command is applied at `index`; every node finds the same outcome.
     Applied {
-        /// Its place in the log.
+        /// The index of its log entry.
         index: LogIndex,
-        /// What it did.
+        /// Its effect, or why it was refused.
         outcome: Outcome,
     },
     /// Leadership went to this node.
@@ -161,11 +162,11 @@ pub enum Answer {
     Role(Option<RoleState>),
     /// The register, if it was ever written.
     Register(Option<control::Register>),
-    /// A read of the host's own state may go on.
+    /// The read index is applied, so the host may read its own state.
     ReadConfirmed,
     /// The key is written.
     StateSet {
-        /// The version of its write in force.
+        /// The version of the key's current value.
         version: u64,
     },
     /// The key no longer has a value.
@@ -175,7 +176,7 @@ pub enum Answer {
     },
     /// The keys found, by owner and key.
     State(Vec<StateEntry>),
-    /// What the command brought is taken.
+    /// The node has accepted the command.
     Noted,
     /// The node is a member.
     Added(Member),
@@ -199,19 +200,19 @@ pub struct Status {
     /// arrived within it. A learner gets only some heartbeats and allows for two of them in
     /// addition.
     pub has_quorum: bool,
-    /// Who votes, as of the end of its log. It is one of them while `role` is not
+    /// The voters, as of the last entry of its log. The node is one of them while `role` is not
     /// [`Role::Learner`].
     pub voters: Voters,
-    /// The last entry known to be committed, whether it is here yet or not.
+    /// The last entry known to be committed, even if this node does not have it yet.
     pub commit: LogIndex,
     /// The last entry applied to the control state.
     pub applied: LogIndex,
     /// The feature level in force, as of that entry.
     pub level: Level,
-    /// Which ones this node's build knows.
+    /// The feature levels that this node's build supports.
     pub levels: LevelRange,
-    /// Why it takes no part in decisions yet, if it does not: the cluster is not bootstrapped, or
-    /// its disk was lost.
+    /// Set while the node takes no part in decisions yet: the cluster is not bootstrapped, or the
+    /// node's disk was lost.
     pub waiting: Option<Waiting>,
 }
 
@@ -228,8 +229,7 @@ pub struct Quorum {
 }
 
 impl Quorum {
-    /// What follows from a leader that has a majority behind it, or has not, and from what is
-    /// missing.
+    /// Derives `has_quorum`: it is true if a leader has a majority and there are no shortfalls.
     #[must_use]
     pub fn new(has_leader: bool, shortfalls: Vec<Shortfall>) -> Quorum {
         Quorum {
@@ -240,11 +240,11 @@ impl Quorum {
     }
 }
 
-/// Why a command was not done.
+/// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// No seed answered in time; the node goes on trying.
+    /// No seed answered in time; the node keeps trying.
     #[error("no seed answered yet (tried {seeds:?}); still trying in the background")]
     NobodyAnswered {
         /// The addresses that were tried.
@@ -254,14 +254,14 @@ pub enum Refusal {
     /// request.
     #[error(
         "no answer in time: the command may still take effect. A program can safely repeat \
-         what it sends with `propose_as` or `apply_as`"
+         a command that it sends with `propose_as` or `apply_as`"
     )]
     Unknown,
-    /// Too many proposals wait here, or too much waits at the leader to be committed. This one has
-    /// no effect.
+    /// Too many proposals are pending on this node, or the leader has too many uncommitted entries.
+    /// The command has no effect.
     #[error("too many proposals are waiting")]
     Busy,
-    /// The command breaks a bound and was not proposed.
+    /// The command exceeds a limit and was not proposed.
     #[error("refused before it was proposed: {0}")]
     Invalid(control::Refused),
     /// Leadership is not handed over.
@@ -270,12 +270,12 @@ pub enum Refusal {
     /// The state was not written.
     #[error("the state was not written: {0}")]
     State(StateRefused),
-    /// The read is not confirmed. It may be asked again, here or elsewhere.
+    /// The read is not confirmed. Retry it on this node or on another.
     #[error(fmt = fmt_not_confirmed)]
     NotConfirmed {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
-        /// Why it is not.
+        /// Why the read is not confirmed.
         why: Unconfirmed,
     },
     /// The node has left, so its log and its members may never be current. The command has no
@@ -286,7 +286,7 @@ pub enum Refusal {
     #[error("an earlier command of this kind is still pending")]
     Pending,
     /// A member rejects this node, which keeps trying.
-    #[error("not let into the cluster: {0}")]
+    #[error("the cluster rejected the join: {0}")]
     JoinRejected(Reason),
     /// The node to add is removed from the cluster.
     #[error("{node} was removed from the cluster (log entry {at}): admit it first")]
@@ -299,21 +299,21 @@ pub enum Refusal {
     /// The node stays a member: its vote was not handed over in time.
     #[error(fmt = fmt_still_votes)]
     StillVotes {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
-        /// How many of the other voters live.
+        /// How many of the other voters are alive.
         live: usize,
         /// How many of them make a majority without this node.
         needed: usize,
     },
-    /// Another node than the one to add answers at its address.
+    /// A different node answers at the address of the node to add.
     #[error("{found} answers at {address}, not {expected}")]
     OtherNode {
         /// The address that was dialled.
         address: SocketAddr,
-        /// Who was expected there.
+        /// The node that was to be added.
         expected: NodeId,
-        /// Who is there.
+        /// The node that answered.
         found: NodeId,
     },
     /// The node stays a member: without it, no majority of the other voters reach each other.

@@ -40,20 +40,22 @@ pub struct Config {
     /// application. It gets no role and no request, and leads only while no other voter can. Use it
     /// for a third vote in a third zone; a majority then holds fewer copies of the data.
     pub witness: bool,
-    /// The feature levels this node works with: those its build knows. Fewer make it act as an
-    /// older build would, in tests and simulations.
+    /// The feature levels that this node supports; by default, all that its build knows. A smaller
+    /// range makes it act as an older build would, in tests and simulations.
     pub levels: LevelRange,
     /// The nodes that bootstrap the cluster and vote in it at first, equal on all nodes. From then
-    /// on the control log says who votes. Others join, and replicate the log without a vote.
+    /// on the control log names the voters. Other nodes join, and replicate the log without a vote.
     pub voters: Vec<NodeId>,
     /// How `voters` become a cluster.
     pub bootstrap: Bootstrap,
-    /// A voter that comes back with an empty disk is rebuilt by the others, as long as a majority
-    /// of the voters runs without it. With `false` it waits, and says for what.
+    /// A voter that comes back with an empty disk is rebuilt from the other nodes, as long as a
+    /// majority of the voters runs without it. With `false` it waits, and reports what it waits
+    /// for.
     pub rebuild: bool,
     /// The roles the cluster places.
     pub roles: Vec<RoleSpec>,
-    /// Who is advised to go on in a partition, for hosts that would serve without a quorum.
+    /// Which side of a partition is advised to continue, for hosts that would serve without a
+    /// quorum.
     #[serde(default)]
     pub split_brain: Strategy,
     /// Which nodes vote, as members come and go.
@@ -78,11 +80,11 @@ pub struct Config {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Bootstrap {
-    /// Once all of them run and have found that none has seen a cluster. So a node whose disk is
-    /// empty knows whether it has lost one.
+    /// Once all of them run and have confirmed that none has seen a cluster. So a node with an
+    /// empty disk can tell a first start from a lost disk.
     Agreed,
-    /// At once: a majority is enough. Every node takes an empty disk for its first one, so a voter
-    /// must never start with one again. For simulations and tests.
+    /// At once: a majority is enough. Every node treats an empty disk as a first start, so a voter
+    /// must never restart with an empty disk. For simulations and tests.
     Static,
 }
 
@@ -217,14 +219,14 @@ impl Config {
     }
 
     fn check_identity(&self, problems: &mut Problems) {
-        let zero = || "0 names nobody; number nodes from 1".into();
+        let zero = || "0 is not a node id; number nodes from 1".into();
         problems.unless(self.node.0 > 0, "node", zero);
         problems.unless(self.address.port() != 0, "address", || {
             "port 0 cannot be reached by others; name the port".into()
         });
         let ip = self.address.ip();
         problems.unless(!ip.is_unspecified(), "address", || {
-            format!("{ip} is no address others can reach; name this host's own")
+            format!("{ip} cannot be reached by other nodes; use this host's own address")
         });
         problems.unless(!self.voters.contains(&NodeId(0)), "voters", zero);
         let (voters, roles) = (self.voters.len(), self.roles.len());
@@ -245,7 +247,7 @@ impl Config {
         let is_good = target == 0 || target % 2 == 1 && target <= VOTERS_MAX;
         problems.unless(is_good, "voter_management.target", || {
             format!(
-                "{target} voters; an odd number up to {VOTERS_MAX} (an even one stands no more \
+                "{target} voters; an odd number up to {VOTERS_MAX} (an even one tolerates no more \
                  failures than the odd one below it), or 0 to change them by hand only"
             )
         });

@@ -51,11 +51,11 @@ pub(super) enum Work {
     Apply {
         up_to: LogIndex,
     },
-    /// Write the state down; everything up to `index` is applied by then, and nothing after.
+    /// Take a snapshot; everything up to `index` is applied by then, and nothing after.
     Compact {
         index: LogIndex,
     },
-    /// Send what the gate lets pass.
+    /// Send the promises whose records are durable.
     Release,
     /// The removed nodes, the voters or the committed voters have changed, or a removal is due.
     UpdateRemoved,
@@ -92,7 +92,7 @@ impl Held {
     }
 }
 
-/// The scratch space of a step. Its vectors keep their room, so that a step allocates nothing.
+/// The scratch space of a step. Its vectors keep their capacity, so that a step allocates nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Buffers {
     stack: Vec<Work>,
@@ -259,7 +259,7 @@ impl Node {
         self.other_deadline = None;
         let incarnation = self.membership.incarnation();
         self.notify(Notice::Started { incarnation });
-        // The offer is spread from the start only if the configuration says anything about it.
+        // The offer is published at the start only if the configuration names a data centre.
         if let Some(datacenter) = self.config.datacenters.first() {
             let offer = balance::Offer {
                 datacenter: Some(datacenter.clone()),
@@ -282,7 +282,7 @@ impl Node {
         next.push(Work::Membership(membership::Input::Level(level)));
         next.push(Work::Membership(membership::Input::Started));
         next.push(Work::Gossip(gossip::Input::Started));
-        // A learner that reaches nobody has no other event, and may have to advise its host.
+        // A learner that reaches no other node has no other event, and may have to advise its host.
         next.push(REVIEW_PLACEMENT);
     }
 
@@ -333,7 +333,8 @@ impl Node {
                 }
             }
             membership::Output::RoundTrip { node, took } => {
-                // The answer may be handled before a timer that is as late.
+                // The answer may be handled before a timer that is just as late, so measure that
+                // now.
                 self.note_lateness();
                 next.push(Work::Health(health::Input::RoundTrip { node, took }));
             }
@@ -543,7 +544,7 @@ impl Node {
                 let envelope = self.proposed.take_rejected(&data);
                 next.extend(envelope.map(|it| log::rejected(it, why).into()));
             }
-            // Not before what was committed in the same step is applied.
+            // Queued, so that entries committed in the same step are applied first.
             raft::Output::Readable { ticket, index } => next.push(Work::Read { ticket, index }),
             raft::Output::ReadRefused { ticket, why } => self.deny_read(ticket, why, next),
             raft::Output::ChangeRefused { data, why } => {

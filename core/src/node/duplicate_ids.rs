@@ -1,12 +1,13 @@
 //! Two processes, one node id: the one that answers at the node's known address keeps it.
 //!
-//! A copy of a certificate can state any boot and any address. So a connection with another process
-//! than the one in use, or from elsewhere than the member list says, is *held*: its messages
-//! wait, and the address in the member list is dialled.
+//! A copy of a certificate can state any boot and any address. So a connection is *held* if its
+//! process differs from that of the connection in use, or its address from that in the member list.
+//! Its messages wait, and the node dials the address in the member list.
 //!
 //! An example: n3 runs at A and is connected with n1. A second process with the certificate of n3
 //! connects to n1. n1 dials A and reaches the first process, so it rejects the second. Had n3
-//! restarted, the dial would have reached the new process or nobody, and n1 would have admitted it.
+//! restarted, the dial would have reached the new process or failed, and n1 would have admitted the
+//! new process.
 //!
 //! * I1: each held connection waits for one dial, which ends in `LinkUp` or `DialFailed`. If that
 //!   dial has ended in a connection that is held too, its result counts at once.
@@ -45,7 +46,7 @@ pub(super) struct DuplicateIds {
 }
 
 impl DuplicateIds {
-    /// The held connection with this name.
+    /// The held connection with this link id.
     fn get_mut(&mut self, link: LinkId) -> Option<&mut HeldConnection> {
         self.waiting.values_mut().find(|it| it.arrival.link == link)
     }
@@ -61,8 +62,8 @@ impl DuplicateIds {
         arrivals.find(|it| it.dialed && it.relay.is_none() && it.address == address)
     }
 
-    /// Of two connections to hold for one id, the one not to keep: both ends keep a direct one,
-    /// and then the one that the lower id dialled, as everywhere ([`links`]).
+    /// If a connection is already held for this id, returns which of the two to close. Both ends
+    /// keep a direct one, and then the one that the lower id dialled, as everywhere ([`links`]).
     fn settle(&mut self, me: NodeId, new: Arrival) -> Option<Arrival> {
         let held = self.waiting.get_mut(&new.peer.node)?;
         let rank = |it: Arrival| (it.relay.is_some(), it.dialer(me));
@@ -138,7 +139,7 @@ impl Node {
         true
     }
 
-    /// A dial has reached a process, or nobody: that decides the connections held for it.
+    /// A dial has reached a process or failed. Accepts or rejects the connections held for it.
     pub(super) fn on_dial_ended(&mut self, address: SocketAddr, found: Option<Arrival>) {
         let waiting = self.duplicate_ids.waiting.iter();
         let decided = waiting.filter(|(_, held)| held.known_address == address);
@@ -189,7 +190,7 @@ impl Node {
 
     fn accept(&mut self, arrival: Arrival) {
         let Arrival { peer, address, .. } = arrival;
-        // Connections with another process of the node are over.
+        // Close the connections with any other process of the node.
         while let Some(old) = self.links.active(peer.node)
             && self.links.process(peer.node) != Some(arrival.process)
             // A halted node changes nothing, so the connection would stay.

@@ -9,7 +9,7 @@ use crate::time::Time;
 
 /// The same fault is not reported again for this long.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Different reports within that time; the oldest is forgotten first.
+/// Distinct reports that are remembered for that time; the oldest is forgotten first.
 const REPORTS_MAX: usize = 64;
 
 /// The reports of the last minute.

@@ -1,15 +1,15 @@
 //! A node leaves: it transfers its vote and its leadership first, then announces the leave.
 //!
-//! Example: n1 to n5 vote, n6 learns, and the host of n1 calls `leave`. If n1 leads, it transfers
-//! leadership; if it follows, it tells its leader in the answer to the next heartbeat. The leader
-//! puts n6 into its place by an entry of the log. n1 learns that this entry is committed and who
+//! Example: n1 to n5 vote, n6 is a learner, and the host of n1 calls `leave`. If n1 leads, it
+//! transfers leadership; if it follows, it tells its leader in the answer to the next heartbeat.
+//! The leader replaces n1 with n6 by a log entry. n1 learns that this entry is committed and who
 //! leads now, and tells the members that it has left.
 //!
-//! * I1. A node has left only when the committed voters do not hold it, so it never leads again.
+//! * I1. A node has left only when the committed voters do not include it, so it never leads again.
 //!   The exception is the last voter, when no other member stays. A restart empties the list of
 //!   members, so it then waits for a list from one of its seeds.
 //! * I2. Until then it is a member like any other and votes. After `membership.leave_timeout` it
-//!   stays one, and its host is told what was missing.
+//!   stays one, and its host gets the reason.
 //! * I3. A node does not begin to leave while the other voters have a majority only through it.
 
 use alloc::vec::Vec;
@@ -27,7 +27,7 @@ use crate::{control, gossip, membership, raft};
 pub(super) struct Leave {
     pub(super) ticket: Ticket,
     since: Time,
-    /// It had a vote when it began to leave.
+    /// The node had a vote when it began to leave.
     had_vote: bool,
     /// The leave is being announced.
     is_announced: bool,
@@ -71,7 +71,7 @@ impl Node {
         matches!(command, Command::AddNode { .. }) || needs_log && !self.raft.is_only_voter()
     }
 
-    /// When a leave continues or times out.
+    /// The next time at which a pending leave can continue, or times out.
     pub(super) fn leave_deadline(&self) -> Option<Deadline> {
         let leave = self.leaving.filter(|leave| !leave.is_announced)?;
         let (known, end) = self.leave_times(leave);
@@ -87,7 +87,7 @@ impl Node {
         (known.min(end), end)
     }
 
-    /// After each step: goes on with a leave whose vote is handed over, or gives it up.
+    /// After each step: announces the leave once the vote is handed over, or fails it on timeout.
     pub(super) fn poll_leave(&mut self) {
         let Some(mut leave) = self.leaving.filter(|leave| !leave.is_announced) else {
             return;
@@ -124,7 +124,7 @@ impl Node {
         self.dispatch(REVIEW_PLACEMENT);
     }
 
-    /// Why the vote may not have been handed over.
+    /// The refusal for a leave that timed out, with the likely cause.
     fn still_votes(&self) -> Refusal {
         let others: Vec<NodeId> = self.raft.voters().except(self.me.node).collect();
         let is_live = |node: &&NodeId| {

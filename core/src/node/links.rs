@@ -2,17 +2,17 @@
 //! dial is under way.
 //!
 //! * I1: at most one connection per node is in use, and all are with the process that
-//!   [`duplicate_ids`](super::duplicate_ids) has chosen. Of two that different ends dialled, both
-//!   ends keep the one the lower id dialled. Of two dialled by the same end, the dialler keeps its
+//!   [`duplicate_ids`](super::duplicate_ids) has chosen. If each end has dialled one, both ends
+//!   keep the one the lower id dialled. If the same end has dialled two, the dialler keeps the
 //!   older; the other end uses the newer and keeps the older as a spare, because it cannot know
-//!   which of them the dialler has lost.
-//!   A direct connection replaces one that a third node forwards. The end that was called through a
-//!   relay keeps its old connection as a spare: the caller has lost it, or would not ask a relay.
-//!   A *detour*, which the messages of the hosts take because it is faster, is a spare as well:
-//!   only when the direct connection breaks do the nodes use it. An end whose direct connection is
-//!   half-open learns that by the first message that comes over the detour.
+//!   which of them the dialler has lost. A direct connection replaces one that a third node
+//!   forwards. The end that was called through a relay keeps its old connection as a spare: the
+//!   caller has lost it, or would not ask a relay. A *detour*, which the messages of the hosts take
+//!   because it is faster, is a spare as well: only when the direct connection breaks do the nodes
+//!   use it. An end whose direct connection is half-open learns that by the first message that
+//!   comes over the detour.
 //! * I2: at most one dial per address is under way.
-//! * I3: what waits is bounded: [`OUTBOX_MAX`] messages per node. One that is older than
+//! * I3: an outbox holds at most [`OUTBOX_MAX`] messages per node. A message that is older than
 //!   [`OUTBOX_AGE`] is never sent.
 //!
 //! A rejection clears the address of the node, or each message to it would dial it again. Only an
@@ -42,8 +42,8 @@ use crate::wire::Message;
 pub const OUTBOX_MAX: usize = 32;
 /// Older messages are stale: their sender has sent newer ones, or given up.
 pub const OUTBOX_AGE: Duration = Duration::from_secs(1);
-/// Up to this many others, connections are dialled as members appear; beyond it, those with the
-/// voters only, and the rest when first needed.
+/// With up to this many other nodes, each member is dialled when it appears. With more, only the
+/// voters are, and the rest when first needed.
 pub(super) const MESH_MAX: usize = 64;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -61,7 +61,7 @@ pub struct Arrival {
     pub address: SocketAddr,
     /// True when this node dialled.
     pub dialed: bool,
-    /// Who forwards its bytes, if anybody does.
+    /// The node that forwards its bytes; `None` for a direct connection.
     pub relay: Option<Relay>,
 }
 
@@ -83,7 +83,7 @@ pub(super) enum Input {
     Up(Arrival),
     /// A connection is gone.
     Down { link: LinkId },
-    /// Nobody answered, or nobody listens.
+    /// A dial got no answer, or was refused.
     DialFailed {
         address: SocketAddr,
         is_refused: bool,
@@ -92,13 +92,13 @@ pub(super) enum Input {
     Known { node: NodeId, address: SocketAddr },
     /// A node is no longer a member.
     Gone { node: NodeId },
-    /// Other voters are in force.
+    /// The voters have changed.
     VotersChanged,
     /// A node rejects this one.
     Rejected { by: NodeId },
     /// Dial this address, whichever node is there.
     Dial { address: SocketAddr },
-    /// Close the connection with a node that another one forwards.
+    /// Close the relayed connections with a node.
     CloseRelayed { node: NodeId },
     /// A message for a node.
     Send { to: NodeId, message: Message },
@@ -113,7 +113,7 @@ pub(super) enum Output {
     Down { peer: Peer, was_direct: bool },
     /// The direct connection to a node is gone, and one through a relay is in use already.
     Relayed { node: NodeId, relay: NodeId },
-    /// Nobody listens where a node without a connection was.
+    /// A dial of a node without a connection was refused.
     Refused { node: NodeId },
     /// The messages of the hosts start or stop taking a detour to a node.
     Detour { node: NodeId, relay: Option<NodeId> },
@@ -189,7 +189,7 @@ impl Links {
     }
 
     /// Handles one input and appends the outputs. The node stays connected with the `voters`, and
-    /// remembers their addresses even when they are no members.
+    /// remembers their addresses even when they are not members.
     pub(super) fn step(&mut self, now: Time, input: Input, voters: &Voters, out: &mut Vec<Output>) {
         match input {
             Input::Up(arrival) => self.on_up(now, arrival, out),
@@ -257,7 +257,7 @@ impl Links {
         routes.filter_map(|(node, route)| Some((node, route.active()?.link)))
     }
 
-    /// The nodes that messages wait for, and how many.
+    /// Each node with messages that wait for a connection, and the number of those messages.
     pub(super) fn outboxes(&self) -> impl Iterator<Item = (NodeId, usize)> {
         let waiting = self.outboxes.iter().map(|(node, it)| (node, it.len()));
         waiting.filter(|(_, messages)| *messages > 0)
@@ -328,9 +328,9 @@ impl Links {
             self.direct.insert(peer.node, ());
         }
         let was_relayed = old.is_some_and(|old| old.relay.is_some());
-        // Of two crossing dials each end may have seen the other's first, as the one who was
-        // called. One of them must still act as the caller, on the connection that stays. Messages
-        // on the closed one may be lost, so both ends report `Up` and repeat their first messages.
+        // When two dials cross, each end may have seen the incoming connection first. One of them
+        // must still act as the caller, on the connection that stays. Messages on the closed one
+        // may be lost, so both ends report `Up` and repeat their first messages.
         let has_crossed = relay.is_none() && old.is_some_and(|old| old.dialed != dialed);
         if old.is_none() || dialed || has_crossed || was_relayed {
             out.push(Output::Up(new));
@@ -667,7 +667,7 @@ mod tests {
         }
     }
 
-    /// What the called end has asked over its own connection is lost with that one.
+    /// Requests that the called end sent over its own connection are lost with that connection.
     #[test]
     fn called_end_learns_of_the_connection_that_replaces_its_own() {
         let mut links = links(2);
@@ -739,7 +739,7 @@ mod tests {
         assert_eq!(
             step(&mut links, 1, up(2, 1, 1, false)),
             [],
-            "no new fact, nothing hung up"
+            "no new `Up`, nothing hung up"
         );
         assert_eq!(links.active(NodeId(1)), Some(LinkId(2)));
         assert_eq!(step(&mut links, 2, Input::Down { link: LinkId(2) }), []);
@@ -800,7 +800,7 @@ mod tests {
         assert_eq!(
             step(&mut links, 0, send(3, 0)),
             [],
-            "nobody knows where it is"
+            "its address is unknown"
         );
         step(
             &mut links,
@@ -819,11 +819,7 @@ mod tests {
             assert_eq!(step(&mut links, 900, send(3, probe)), []);
         }
         let out = step(&mut links, 1100, up(1, 3, 1, true));
-        assert_eq!(
-            out.len(),
-            1 + OUTBOX_MAX,
-            "the fact and the newest messages"
-        );
+        assert_eq!(out.len(), 1 + OUTBOX_MAX, "`Up` and the newest messages");
         let link = LinkId(1);
         let last = Output::Act(Action::send(link, NodeId(3), message(99)));
         assert_eq!(out.last(), Some(&last));

@@ -1,8 +1,8 @@
 //! The node's use of the control log: linearizable reads, snapshots of the leader, committed
 //! entries, and proposals. Each of them respects the feature level in force.
 //!
-//! A proposal goes from control to `on_append`, where the leader judges and encodes it, and through
-//! the batch to Raft. Once Raft has committed the entry, `apply` hands it back to control.
+//! A proposal goes from control to `on_append`, where the leader validates and encodes it, and
+//! through the batch to Raft. Once Raft has committed the entry, `apply` hands it back to control.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -44,8 +44,8 @@ impl Node {
         self.dispatch(Work::Raft(raft::Input::Read { ticket }));
     }
 
-    /// Why a read must wait for the level that brings it: an older leader is never asked what it
-    /// does not understand.
+    /// Refuses a read on a non-leader until the feature level with forwarded reads is in force: an
+    /// older leader would not understand the request.
     pub(super) fn read_too_early(&self) -> Option<Refusal> {
         let leader = self.raft.soft_state().leader;
         let asks = leader.is_some_and(|leader| leader != self.me.node);
@@ -118,8 +118,9 @@ impl Node {
         next.push(Work::UpdateRemoved);
     }
 
-    /// Applies committed entries in order, until one causes other work, which comes before the
-    /// rest. So all subsystems have seen the effect of an entry when the next one is applied.
+    /// Applies committed entries in order, until one causes other work, which runs before the
+    /// remaining entries. So all subsystems have seen the effect of an entry when the next one is
+    /// applied.
     pub(super) fn apply(&mut self, up_to: LogIndex, next: &mut Vec<Work>) {
         let earlier = next.len();
         let raft::SoftState { role, term, .. } = self.raft.soft_state();
@@ -138,12 +139,12 @@ impl Node {
                 unreachable!("a committed entry is kept until it is applied")
             };
             // A leader places roles and votes from the first committed entry of its term on, and
-            // looks at them again whenever a change of the voters is committed.
+            // reviews them whenever a change of the voters is committed.
             let places = role == raft::Role::Leader
                 && entry.term == term
                 && (entry.voters.is_some() || self.raft.term_at(last) != Some(term));
             let has_voters = entry.voters.is_some();
-            // A change of the voters takes effect when it is over.
+            // A change of the voters takes effect when its joint phase ends.
             let is_joint = entry.voters.as_ref().is_some_and(|it| it.is_joint());
             let own;
             let envelope = if entry.data.is_empty() || is_joint {
@@ -177,7 +178,7 @@ impl Node {
         next.push(Work::Apply { up_to });
     }
 
-    /// Why an entry cannot be applied by this build: it raises the level beyond what it knows.
+    /// Why an entry cannot be applied by this build: it raises the level beyond the supported ones.
     fn incompatibility_with(&self, envelope: Option<&Envelope>) -> Option<Incompatible> {
         let (Command::RaiseLevel { to } | Command::Bootstrap { level: to, .. }) =
             &envelope?.command
@@ -360,7 +361,7 @@ impl Node {
     }
 
     /// Why the leader refuses to raise the level to `to`, if it does. A node that is dead counts
-    /// while it votes, or while its death is in doubt: it may come back as it was.
+    /// while it votes, or while its death is in doubt: it may return with its old build.
     fn judge_raise(&self, to: Level) -> Option<RaiseRefused> {
         let level = self.control.state().level();
         if to <= level {

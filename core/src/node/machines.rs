@@ -1,11 +1,11 @@
 //! The node's part in the state machines of the host: it hands them their commands in the order of
-//! the log, and compacts the log only up to what all of them have saved.
+//! the log, and compacts the log only up to an entry at which all of them have saved their state.
 //!
 //! An example: entry 900 makes a snapshot due, and the log names the machines `accounts` and
-//! `catalog`. The node writes its control state down, and tells the host to save both machines as
-//! they are after entry 900. Commands go on meanwhile. When the last part of both states is there,
-//! all three become the snapshot of entry 900. A node whose host does not run one of the machines
-//! keeps its log.
+//! `catalog`. The node encodes its control state, and tells the host to save both machines as they
+//! are after entry 900. Commands are still applied meanwhile. When the last part of both states has
+//! arrived, all three become the snapshot of entry 900. A node whose host does not run one of the
+//! machines keeps its log.
 //!
 //! * I1. A machine gets each command after its restored state exactly once, in log order.
 //! * I2. The actions hold the work for the machines in order: a reply comes after the work that it
@@ -24,7 +24,7 @@ use crate::id::{ClientId, LogIndex, MachineName};
 use crate::payload::Payload;
 use crate::raft::{self, SNAPSHOT_BYTES_MAX};
 
-/// What a snapshot has beside the states, at most: lengths and names.
+/// The most bytes that a snapshot needs beside the states, for lengths and names.
 const NAMES_BYTES_MAX: u64 = 4096;
 
 /// Bytes of a backup in one answer.
@@ -32,27 +32,27 @@ const BACKUP_PART_BYTES: usize = 1 << 20;
 /// Backups that may wait for a snapshot.
 pub(super) const BACKUPS_MAX: usize = 16;
 
-/// What the state machines of the host have to do, in this order.
+/// Work for the state machines of the host. They must do it in the order in which it is emitted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub enum MachineWork {
-    /// One of them applies a command.
+    /// One machine applies a command.
     Apply {
-        /// Its place in the log.
+        /// The index of its log entry.
         index: LogIndex,
-        /// Whose last request it is: the reply to the one before can be forgotten.
+        /// The client that proposed it. The reply to that client's previous request can be dropped.
         client: ClientId,
         /// The command and its machine.
         command: MachineCommand,
     },
-    /// Each saves its state as it is now, by
+    /// Each machine saves its current state, and delivers it with
     /// [`Command::MachineSaved`](super::Command::MachineSaved).
     Save {
-        /// The last entry of the log by now.
+        /// The last applied entry.
         index: LogIndex,
     },
-    /// Each takes the state that it saved earlier, here or on another node, in place of its own.
+    /// Each machine replaces its state with one that was saved earlier, here or on another node.
     Restore {
-        /// The last entry that the states hold the effect of.
+        /// The last entry that the states include.
         index: LogIndex,
         /// The states.
         states: BTreeMap<MachineName, Payload>,
@@ -64,9 +64,9 @@ pub enum MachineWork {
 pub(super) struct Saving {
     index: LogIndex,
     control: Vec<u8>,
-    /// The bytes that each has saved so far, and whether they are complete.
+    /// The bytes that each machine has saved so far, and whether they are complete.
     machines: BTreeMap<MachineName, (Vec<u8>, bool)>,
-    /// They are too large together: nothing of this snapshot is kept, and no further part taken.
+    /// The states are too large together: this snapshot is discarded, and further parts refused.
     is_refused: bool,
 }
 
@@ -92,7 +92,7 @@ impl Node {
     pub(super) fn on_compact(&mut self, index: LogIndex, next: &mut Vec<Work>) {
         let state = self.control.state();
         let applied = state.applied();
-        assert_eq!(applied, index, "a snapshot holds what its index says");
+        assert_eq!(applied, index, "a snapshot must be at the applied index");
         let machines = state.machines().cloned();
         let saving = self.saving.insert(Saving {
             index,
@@ -109,7 +109,7 @@ impl Node {
         next.extend(self.saved());
     }
 
-    /// A part of a machine's state has come.
+    /// Stores a part of a machine's saved state.
     pub(super) fn on_machine_saved(
         &mut self,
         machine: &MachineName,
@@ -118,7 +118,7 @@ impl Node {
         is_last: bool,
     ) -> Result<Answer, Refusal> {
         let Some(saving) = self.saving.as_mut().filter(|it| it.index == index) else {
-            // A leader's snapshot has come first.
+            // A leader's snapshot has arrived first.
             return Ok(Answer::Noted);
         };
         if !saving.has_room(part.len()) {
@@ -148,8 +148,9 @@ impl Node {
         Some(Work::Raft(raft::Input::Compact { index, state }))
     }
 
-    /// Answers the backups whose entry a snapshot holds, or would hold if it were not too large.
-    /// For the others one is taken as soon as none is under way, nor a change of the voters.
+    /// Answers each backup whose entry the snapshot covers, and refuses it if that snapshot is too
+    /// large. For the other backups, takes a snapshot as soon as neither a snapshot nor a change of
+    /// the voters is under way.
     pub(super) fn poll_backups(&mut self) {
         if self.backups.is_empty() {
             return;
@@ -180,7 +181,7 @@ impl Node {
         Some(Answer::Backup(part))
     }
 
-    /// The states that the log begins with, or that a leader's snapshot brought.
+    /// Has the host restore the states from this node's snapshot at the start, or from a leader's.
     pub(super) fn restore_machines(
         &mut self,
         index: LogIndex,

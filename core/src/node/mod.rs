@@ -8,8 +8,8 @@
 //! adds and removes members, `duplicate_ids` decides between two processes with one id, `leave`
 //! hands over the vote, and `machines` takes snapshots of the host's state machines.
 
-/// The view over the owners of a node. A method would borrow all of the node, and so also the
-/// subsystem that is stepped with the view.
+/// Builds the `Cluster` view from the subsystems that own its data. A method would borrow all of
+/// the node, and so also the subsystem that is stepped with the view.
 macro_rules! cluster {
     ($node:expr) => {
         $crate::cluster::Cluster::of(
@@ -93,16 +93,16 @@ pub enum Event {
         /// The connection, as `LinkUp` named it.
         link: LinkId,
     },
-    /// A `Dial` came to nothing.
+    /// A `Dial` has failed.
     DialFailed {
         /// The address that the `Dial` named.
         address: SocketAddr,
-        /// The machine answered that nobody listens there.
+        /// The connection was refused: no process listens there.
         is_refused: bool,
     },
     /// A message arrived.
     Received {
-        /// Over which connection.
+        /// The connection that it arrived on.
         link: LinkId,
         /// Decoded, but not checked yet.
         message: Message,
@@ -130,7 +130,7 @@ impl Event {
     }
 }
 
-/// What a node wants done.
+/// An action that the driver must perform for a node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Send over a connection that is up. May be lost.
@@ -146,16 +146,17 @@ pub enum Action {
     Dial {
         /// The address to connect to.
         address: SocketAddr,
-        /// Who must answer, if known.
+        /// The node that must answer, if known.
         expected: Option<NodeId>,
     },
-    /// Connect through another node, which forwards the bytes; ends in `LinkUp`, or in nothing.
+    /// Connect through another node, which forwards the bytes; ends in `LinkUp`. A failure causes
+    /// no event.
     DialThrough {
-        /// The other node.
+        /// The node that forwards.
         relay: Relay,
-        /// Where it listens.
+        /// Where the relay listens.
         relay_address: SocketAddr,
-        /// Who must answer.
+        /// The node to connect to.
         node: NodeId,
         /// Where it listens.
         address: SocketAddr,
@@ -176,7 +177,7 @@ pub enum Action {
     Persist {
         /// Its number in the log, which `Persisted` reports back.
         lsn: Lsn,
-        /// What [`Node::recover`] needs back after a restart.
+        /// The record, which [`Node::recover`] needs after a restart.
         record: Record,
     },
     /// Answer the host.
@@ -198,7 +199,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// Sends over this very connection.
+    /// Sends over the given connection.
     fn send(link: LinkId, to: NodeId, message: Message) -> Action {
         Action::Send { link, to, message }
     }
@@ -238,9 +239,9 @@ pub struct Node {
     links: Links,
 
     // The start of this boot.
-    /// The record of this boot is written. A node that starts halted sets it once it has said so.
+    /// The record of this boot is written. A node that starts halted sets it after `Halt`.
     recorded: bool,
-    /// The record that the log is new, until it is written with that of the boot.
+    /// The `NewLog` record, until it is written together with the boot record.
     new_log: Option<raft::Record>,
     /// The boot record is durable, so the node may send.
     started: bool,
@@ -267,7 +268,7 @@ pub struct Node {
     /// The disk has completed no write since it was reported as stalled.
     is_disk_stalled: bool,
 
-    // Who may talk to this node.
+    // Admission of peers.
     admission: Admission,
     duplicate_ids: DuplicateIds,
     faults: Faults,
@@ -282,7 +283,7 @@ pub struct Node {
     leaving: Option<Leave>,
     /// The `TransferLeadership` that is not answered yet.
     transferring: Option<Ticket>,
-    /// Reads that wait to be confirmed, and what they read.
+    /// Reads that wait to be confirmed, each with its register key, if any.
     reading: BTreeMap<Ticket, Option<String>>,
     /// Confirmed reads that wait until their read index is applied.
     early_reads: Vec<(Ticket, LogIndex)>,
@@ -291,7 +292,7 @@ pub struct Node {
 
     // Caches and scratch space.
     /// The result of `find_other_deadline`, which most steps do not change. `None` during a step
-    /// that may.
+    /// that may change it.
     other_deadline: Option<Option<Deadline>>,
     buffers: Buffers,
     /// The caller's actions during a step; empty between steps.
@@ -299,12 +300,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// Continues from what is durable; with nothing durable, starts for the first time. Cannot
-    /// fail: the configuration is validated, and [`durable::wal::scan`] and [`Durable::state`] have
-    /// judged the log. `last` is its last record, 0 when it is empty.
+    /// Recovers a node from its durable state; if that is empty, the node starts for the first
+    /// time. Cannot fail: the configuration is validated, and [`durable::wal::scan`] and
+    /// [`Durable::state`] have checked the log. `last` is the number of its last record, or 0 when
+    /// it is empty.
     ///
     /// # Panics
-    /// When [`Durable::state`] is an error: it holds what the node promised.
+    /// When [`Durable::state`] is an error. A node must not run without the state that holds its
+    /// promises.
     #[must_use]
     pub fn recover(
         config: ValidConfig,
@@ -322,7 +325,7 @@ impl Node {
         let address = config.address;
         let state = match durable.state() {
             Ok(state) => state,
-            Err(error) => panic!("a node cannot start from this: {error}"),
+            Err(error) => panic!("cannot recover a node from its durable state: {error}"),
         };
         let membership = begin_membership(me, &config, &state, &seed, now);
         let level = state.level();
@@ -507,8 +510,8 @@ impl Node {
         }
     }
 
-    /// When to be stepped with [`Event::Tick`] at the latest. That is at once while writes can
-    /// go into the log together: as soon as no other event is ready.
+    /// The latest time at which to step the node with [`Event::Tick`]. While a batch of writes can
+    /// go into the log, that is at once: tick as soon as no other event is ready.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         if !self.recorded {
@@ -723,7 +726,7 @@ impl Node {
         self.reply(ticket, answer);
     }
 
-    /// Changes what this node offers to those that distribute requests, and spreads it.
+    /// Changes this node's offer for load distribution, and publishes it by gossip.
     fn change_offer(&mut self, change: balance::Change) -> Result<u64, Refusal> {
         let published = self.gossip.value(self.me, OFFER_KEY);
         let mut offer = published.map_or_else(Offer::default, |bytes| Offer::decode(bytes));
@@ -733,7 +736,7 @@ impl Node {
         Ok(self.write_state(|gossip, out| gossip.write(now, key, Some(offer), out)))
     }
 
-    /// What the hosts wrote, of one node or of all.
+    /// The gossip entries of one node or of all, without the reserved keys.
     fn read_state(&self, of: Option<NodeId>, prefix: &str) -> Vec<StateEntry> {
         let entries = self.gossip.entries(of, prefix);
         let of_hosts = entries.filter(|entry| !entry.key.starts_with(RESERVED_PREFIX));
@@ -746,7 +749,7 @@ impl Node {
         self.out.push(Action::Persist { lsn, record });
     }
 
-    /// Sends over this very connection, without a dial or an outbox.
+    /// Sends over the given connection, without a dial or an outbox.
     fn send_over(&mut self, link: LinkId, to: NodeId, message: Message) {
         self.out.push(Action::send(link, to, message));
     }
@@ -759,7 +762,7 @@ impl Node {
         self.out.push(Action::Notify(notice));
     }
 
-    /// Counts what another node did wrong, and reports it unless that was done lately.
+    /// Counts a peer's fault, and reports it unless it was reported recently.
     fn report(&mut self, notice: Notice, lasts: Duration) {
         if self.faults.is_due(self.now, &notice, lasts) {
             self.notify(notice);
@@ -818,7 +821,7 @@ fn begin_raft(me: Peer, config: &Config, durable: raft::Recovered, seed: &Seed, 
     raft.set_read_wait_max(config.control.proposal_timeout);
     raft.rebuild_by_itself(config.rebuild);
     if config.witness {
-        // It only waits longer from now on.
+        // This only lengthens the election delay, so there are no outputs to handle.
         raft.step(now, raft::Input::Witness, &BTreeSet::new(), &mut Vec::new());
     }
     raft

@@ -47,7 +47,7 @@ impl<'a> View<'a> {
         &self.node.membership
     }
 
-    /// What nodes write about themselves.
+    /// The state that nodes publish about themselves.
     #[must_use]
     pub fn gossip(&self) -> &'a Gossip {
         &self.node.gossip
@@ -119,7 +119,7 @@ impl<'a> View<'a> {
         self.node.links.all_active()
     }
 
-    /// The nodes that messages wait for, and how many.
+    /// Each node with messages that wait for a connection, and the number of those messages.
     pub fn outboxes(&self) -> impl Iterator<Item = (NodeId, usize)> + 'a {
         self.node.links.outboxes()
     }
@@ -142,7 +142,7 @@ impl<'a> View<'a> {
         self.node.gate.len()
     }
 
-    /// Whether the node hands over what it does, because it leaves the cluster.
+    /// Whether the node is leaving the cluster, and so hands over its duties.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.node.leaving.is_some()
@@ -160,15 +160,17 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether the other voters reach a majority only through this node: one of all voters, which
-    /// they need while it is stopped, or one of themselves, which they need once it is removed.
+    /// Whether the other voters reach a majority only through this node. This checks two
+    /// majorities: of all voters, needed while this node is stopped, and of the other voters,
+    /// needed once it is removed.
     #[must_use]
     pub fn is_only_bridge(&self) -> bool {
         let voters = self.node.raft.voters().iter().count();
         self.is_only_bridge_among(voters) || self.is_only_bridge_after_leave()
     }
 
-    /// The second half of [`is_only_bridge`](Self::is_only_bridge): all that a leave depends on.
+    /// The second half of [`is_only_bridge`](Self::is_only_bridge). A leave depends only on this
+    /// half.
     pub(super) fn is_only_bridge_after_leave(&self) -> bool {
         let node = self.node;
         self.is_only_bridge_among(node.raft.voters().except(node.me.node).count())

@@ -2,7 +2,7 @@
 //!
 //! Example: n2 holds "primary". At 10.0 s it asks the leader, as for a linearizable read, and at
 //! 10.1 s the answer has come and n2 has applied as much of the log. Had the role been taken before
-//! 10.0 s, n2 would know by then. So it may act until 10.0 s and nine tenths of its
+//! 10.0 s, n2 would know by then. So it may act until 10.0 s plus nine tenths of its
 //! `control.role_lease`, and asks again long before.
 //!
 //! * I1. A lease counts from when it was asked for, never from when the answer came.
@@ -51,13 +51,13 @@ impl Lease {
         Deadline::earliest(self.renew.deadline(why), self.announce.deadline(why))
     }
 
-    /// The leader has confirmed what this node has applied, or could not be asked.
+    /// The pending read has ended: the leader confirmed it, or could not be reached.
     pub(super) fn on_answer(&mut self, now: Time, is_confirmed: bool) {
         let asked = self.asked.take();
         self.renew.set(now + AGAIN);
         if let Some(asked) = asked.filter(|_| is_confirmed) {
             self.confirmed = Some(asked);
-            // After a late answer at once: little of the lease is left.
+            // After a late answer, renew at once: little of the lease is left.
             self.renew.set(now.max(asked + self.length / 8));
         }
     }

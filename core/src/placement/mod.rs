@@ -1,18 +1,17 @@
 //! Placement: the leader keeps roles, votes and sessions on healthy nodes, and restarts
 //! nodes one by one.
 //!
-//! All of it is placed by the same rules. Only the Raft leader places anything, and only once it
-//! has applied an entry of its own term: then its view of roles and voters is at least as new as
+//! The same rules apply to all of these. Only the Raft leader places anything, and only once it has
+//! applied an entry of its own term: then its view of roles and voters is at least as new as
 //! anything acknowledged before. Failure detection is a hint: a dead node loses a role or a vote
 //! only through an entry of the log.
 //!
-//! Every node also renews the lease on its roles (`lease`), and advises its host whether to go on
-//! in a partition ([`split`]).
+//! Every node also renews the lease on its roles (`lease`), and advises its host whether to keep
+//! serving in a partition ([`split`]).
 //!
-//! Who is alive, who votes, who is removed and who holds a role is read from its owner, through
-//! [`Cluster`]. Placement keeps its pending proposals, its timers, who died while there was no
-//! leader, and what it last reported. So one notification, [`Input::Changed`], serves all changes
-//! but a death.
+//! Placement reads the members, voters, removed nodes and role holders through [`Cluster`]. It
+//! keeps only its pending proposals, its timers, the nodes that died while there was no leader, and
+//! its last reports. So one notification, [`Input::Changed`], serves all changes but a death.
 //!
 //! Example: n1 leads, n2 holds "primary", and n2 dies. Membership marks it as dead and placement is
 //! notified. It grants "primary" to n3 at once, and lets a learner vote in n2's place after 30 s.
@@ -60,7 +59,7 @@ use voters::VoterManagement;
 /// late, since a leader appends nothing during a transfer of leadership.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// A leader that has just started knows nobody yet. It gives an unknown holder of a role or of
+/// A leader that has just started knows no members yet. It gives an unknown holder of a role or of
 /// sessions this long to appear, and the last holders of sessions this long to refute their death.
 /// It also gives the voters this long to show that they follow the log, and the nodes that it
 /// declared dead in an outage this long to come back.
@@ -116,7 +115,7 @@ pub enum Input {
     Tick,
     /// Something that [`Cluster`] shows has changed.
     Changed,
-    /// The same, and the change is that this member is declared dead.
+    /// Like `Changed`, where the change is that this member was declared dead.
     Died(NodeId),
     /// Raft refuses a change of the voters.
     Refused(ChangeRefused),
@@ -125,33 +124,33 @@ pub enum Input {
     RolesConfirmed(bool),
 }
 
-/// What placement wants done.
+/// The actions that placement requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
-    /// Put a command through the log.
+    /// Propose a command to the control log.
     Propose(Command),
-    /// Ask the leader which entries this node must have applied to know who holds its roles.
+    /// Get a read index from the leader, to confirm that this node still holds its roles.
     ConfirmRoles,
     /// Propose [`PlacementCommand::SetLease`] for this node, whichever node leads.
     AnnounceLease(Duration),
-    /// Tell the host.
+    /// Notify the host.
     Notify(Notice),
 }
 
 /// What a host may want to know about placement.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Notice {
-    /// This node drains, and no longer leads or holds a role: it can be stopped. With
-    /// `restart` a plan wants it to restart now.
+    /// This node drains, and no longer leads or holds a role: it can be stopped. If `restart` is
+    /// set, a rolling restart wants it to restart now.
     Drained {
-        /// The plan: the entry that began it.
+        /// The log entry that began the rolling restart.
         restart: Option<LogIndex>,
     },
-    /// A rolling restart went on.
+    /// A rolling restart has advanced or ended.
     Restart(RestartPlan),
     /// Another node leads, and holds the roles of the leader.
     FailedOver(Failover),
-    /// What a host that would go on without a quorum is advised to do, and why.
+    /// Advice for a host that would keep serving without a quorum, and the reasons for it.
     Advice {
         /// What to do with this node.
         verdict: Verdict,
@@ -159,7 +158,7 @@ pub enum Notice {
         strategy: Strategy,
         /// The members that count.
         members: BTreeSet<NodeId>,
-        /// Those that this node reaches.
+        /// The members that this node reaches.
         reachable: BTreeSet<NodeId>,
         /// This node has a quorum in the control log.
         has_quorum: bool,
@@ -172,12 +171,12 @@ metrics! {
     pub struct Stats {
         /// Times that leadership went to another node, as this node saw it.
         failover_events: Counter in Failover,
-        /// Rolling restarts that ended well.
+        /// Rolling restarts that finished successfully.
         rolling_restarts: Counter in Failover,
     }
     fields {
-        /// How long it took to replace a leader that failed or stepped down, from the last sign of
-        /// it. Only voters count it.
+        /// How long it took to replace a leader that failed or stepped down, from the last contact
+        /// with it. Only voters count it.
         failover_gaps: Histogram,
         /// The same for leadership transfers.
         transfer_gaps: Histogram,
@@ -298,8 +297,8 @@ impl Placer {
         self.voters.crowded_zone(cluster)
     }
 
-    /// Whether this node declared `member` dead while it may have been cut off itself, and the time
-    /// to refute that is not over.
+    /// Whether this node declared `member` dead while it may have been cut off itself, and the
+    /// member still has time to refute that.
     pub(crate) fn doubts_death(&self, now: Time, member: &Member) -> bool {
         self.outage
             .grace_end_of(member)
@@ -323,15 +322,15 @@ impl Placer {
         self.stats
     }
 
-    /// When to be stepped next.
+    /// When the next step is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         let own = Deadline::earliest(self.lease.deadline(), self.advisor.deadline());
         Deadline::earliest(self.leader_deadline, own)
     }
 
-    /// Notes when the leader was last heard. A failover counts from then, but by the time that it
-    /// shows in the [`Cluster`], Raft has forgotten that moment.
+    /// Records the last contact with the leader. A failover counts from then, but by the time that
+    /// it shows in the [`Cluster`], Raft has forgotten that moment.
     pub fn on_leader_contact(&mut self, at: Time) {
         self.timeline.on_leader_contact(at);
     }
@@ -352,8 +351,8 @@ impl Placer {
         }
     }
 
-    /// Tells the host when this node drains and has nothing left to give away, and again when its
-    /// turn in a rolling restart begins or ends meanwhile.
+    /// Notifies the host when this node drains and has nothing left to hand over, and again when
+    /// its turn in a rolling restart begins or ends meanwhile.
     ///
     /// Draining is an entry of the log, so that every node knows it: Raft on this node hands over
     /// leadership, the leader moves the roles, and requests go elsewhere.
@@ -390,7 +389,7 @@ impl Placer {
         }
     }
 
-    /// Ends a pause whose time is over. True while this node leads and a pause is in force.
+    /// Ends a pause that has expired. True while this node leads and a pause is in force.
     fn review_pause(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) -> bool {
         // Followers count too, or each change of leader would begin the pause again.
         self.pause = cluster.state.placement().pause.map(|(at, lasts)| {

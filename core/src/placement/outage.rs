@@ -1,8 +1,8 @@
 //! Deaths that this node declared while it may have been cut off itself.
 //!
-//! Example: the network fails for a minute, and n1 declares all others dead. When it is back, n2
-//! and n3 elect n1 within 80 ms, and n4 refutes its death 70 ms later. So n1 gives n4 five seconds
-//! before it moves its roles and its vote.
+//! Example: the network fails for a minute, and n1 declares all others dead. When the network
+//! recovers, n2 and n3 elect n1 within 80 ms, and n4 refutes its death 70 ms later. So n1 gives n4
+//! five seconds before it moves its roles and its vote.
 //!
 //! A death in the first second without a leader is believed: that is the crash that caused the
 //! election, and its failover must not wait.
@@ -25,7 +25,7 @@ const LONG: Duration = Duration::from_secs(1);
 pub(super) struct Outage {
     /// Since when this node knows no leader.
     since: Option<Time>,
-    /// Who was last declared dead during a long outage.
+    /// The nodes whose latest death was declared during a long outage.
     doubted: BTreeSet<NodeId>,
     /// Until when they may refute that.
     grace_end: Time,
@@ -34,7 +34,7 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    /// Notes whether there is a leader, and who dies without one.
+    /// Records whether there is a leader, and which nodes die while there is none.
     pub(super) fn observe(&mut self, now: Time, input: Input, cluster: &Cluster<'_>) {
         self.started.get_or_insert(now);
         let is_long = self.since.is_some_and(|since| now.since(since) >= LONG);
@@ -63,7 +63,7 @@ impl Outage {
         (self.doubted.iter()).filter_map(|&node| Some((node, self.grace_end(node, cluster)?)))
     }
 
-    /// Until when a dead node keeps what it has, if its death is in doubt.
+    /// Until when a dead node keeps its roles and its vote, if its death is in doubt.
     pub(super) fn grace_end(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<Time> {
         self.grace_end_of(&cluster.membership.member(node)?)
     }

@@ -1,6 +1,6 @@
 //! Rolling restart: the leader gives each node its turn, when the cluster can spare it.
 //!
-//! The plan is in the log, so any leader goes on with it. A node whose turn has come hands over
+//! The plan is in the log, so any leader can continue it. A node whose turn has come hands over
 //! leadership and roles, answers the requests it has, and restarts. The next node's turn begins
 //! once this one is back and has stayed healthy for `verify`. The leader is the last.
 //!
@@ -12,7 +12,7 @@
 //! * I2. The plan ends at the first condition that does not hold in time, and says which.
 //! * I3. Outside a pause, the plan ends at once if a node has not stopped yet, and the live voters
 //!   are no majority without it.
-//! * I4. The plan does not go on while a node that it has restarted is suspected or dead: the new
+//! * I4. The plan does not advance while a node that it has restarted is suspected or dead: the new
 //!   build may fail later than `verify`.
 
 use core::time::Duration;
@@ -31,7 +31,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// In clusters of this many voters, one more than a majority must be healthy.
 const SPARE_FROM: usize = 5;
 
-/// What a leader knows of the step that a plan is at.
+/// The leader's state for the current step of a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Restarts {
     /// Which step, and since when this leader waits for its end.
@@ -44,7 +44,7 @@ pub(super) struct Restarts {
 }
 
 impl Restarts {
-    /// Goes on with the plan that runs.
+    /// Advances the running plan.
     pub(super) fn review(&mut self, review: &mut Review) {
         let Review { now, cluster, .. } = *review;
         let Some(plan) = cluster.state.placement().running_restart() else {
@@ -64,7 +64,7 @@ impl Restarts {
         }
         let mut timeout = plan.schedule.timeout;
         let back = plan.current.and_then(|old| healthy_successor(old, cluster));
-        // A supervisor can replace a crashed process before anybody suspects it.
+        // A supervisor can replace a crashed process before any member suspects it.
         let back = back.filter(|new| self.healthy_since.is_none_or(|(known, _)| known == *new));
         let next = match (plan.current, back) {
             (None, _) => next(plan, cluster),
@@ -120,7 +120,8 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     if let Some(Member { node, .. }) = restarted.find(is_silent) {
         return Err(RestartEnd::NotBack { node });
     }
-    // One that has restarted by itself in the meantime is not restarted again, but must be healthy.
+    // A node that has restarted by itself in the meantime is not restarted again, but must be
+    // healthy.
     let is_done = |peer: Peer| healthy_successor(peer, cluster).is_some();
     let is_due = |peer: &&Peer| !is_done(**peer) && !cluster.has_left(peer.node);
     let waiting = plan.schedule.nodes.iter().filter(is_due);
@@ -171,8 +172,8 @@ fn count_without(
     (cluster.voters.contains(node) && healthy < needed, too_few)
 }
 
-/// Whether a node is a member that nobody suspects, whose disk does not stall, and that follows the
-/// log, if it votes.
+/// Whether a node is alive and not suspected, does not drain, has no stalled disk and, if it votes,
+/// follows the log.
 fn is_healthy(node: NodeId, cluster: &Cluster<'_>) -> bool {
     let is_alive = |member: Member| {
         let is_alive = member.state == State::Alive || node == cluster.me.node;

@@ -8,7 +8,7 @@
 //! * I2: a role moves off a holder only if that boot of the node is dead, left or drains, or — for
 //!   [`Placement::Leader`] — if leadership moved. The old holder need not know: its epoch is
 //!   refused from the grant on. An unknown boot may be alive: a leader that has just started knows
-//!   nobody yet. So it counts as gone only after `NEW_LEADER_GRACE`. So does a holder that the
+//!   no members yet. So it counts as gone only after `NEW_LEADER_GRACE`. So does a holder that the
 //!   leader declared dead while it may have been cut off itself (see `outage`).
 //! * I3: no role is placed on a witness, which holds nothing to serve it with. While one leads,
 //!   a role of the leader stays where it is; one that a host puts on a witness moves off it.
@@ -36,15 +36,15 @@ use crate::id::{Epoch, NodeId, Peer, RoleName};
 use crate::time::Time;
 
 /// A node that lost a role because it was gone gets none for this long, if another one can have it:
-/// a slow node would gain and lose roles in circles. So does one that gave back an exclusive role,
-/// for whatever reason: perhaps it only looks alive.
+/// a slow node would gain and lose roles repeatedly. The same holds for a node that gave back an
+/// exclusive role, for whatever reason: perhaps it only looks alive.
 const COOLDOWN: Duration = Duration::from_secs(60);
 
-/// How often the leader looks for a report that it waits for.
+/// How often the leader checks for a report that it waits for.
 const REPORT_POLL: Duration = Duration::from_millis(100);
 
-/// Where a host reports how fit it is for a role: this and the role's name are the key of its state
-/// (see `gossip`).
+/// A host reports how fit it is for a role under the gossip key that consists of this prefix and
+/// the role's name.
 pub const CANDIDATE_PREFIX: &str = "role/";
 
 /// How fit a node is for a role, as its host reports it.
@@ -73,7 +73,7 @@ impl Candidate {
         format!("{} {}", self.position, self.priority)
     }
 
-    /// What was published; `None` when it is something else.
+    /// Parses a published value; `None` if it is malformed.
     #[must_use]
     pub fn of_text(text: &[u8]) -> Option<Candidate> {
         let (position, priority) = core::str::from_utf8(text).ok()?.split_once(' ')?;
@@ -274,7 +274,7 @@ impl Roles {
             // If all have lost a role they take turns, so that a broken one does not keep it.
             let lost_at = self.cooldowns.get(&peer.node).copied();
             let goes = cluster.is_removed_or_leaving(peer.node);
-            // The data comes first: what a holder lacks is lost.
+            // The position ranks first: data that the new holder lacks is lost.
             let fitness = (Reverse(position), goes, is_stalled(cluster, peer), lost_at);
             let preference = (Reverse(priority), is_elsewhere, review.is_behind(peer.node));
             (priority > 0).then(|| (fitness, preference, load(&peer), peer))
@@ -285,7 +285,7 @@ impl Roles {
     }
 }
 
-/// How fit a node says that it is for a role.
+/// The fitness that a node has published for a role.
 fn report(peer: Peer, role: &RoleName, cluster: &Cluster<'_>) -> Option<Candidate> {
     Candidate::of_text(cluster.published(peer, &format!("{CANDIDATE_PREFIX}{role}"))?)
 }
@@ -325,7 +325,7 @@ fn specs<'a>(
     configured.iter().filter(is_kept).chain(created)
 }
 
-/// Whether the leader holds all roles that live with it.
+/// Whether the leader holds all roles that are placed on the leader.
 pub(super) fn are_with_leader(configured: &[RoleSpec], leader: NodeId, cluster: &Cluster) -> bool {
     specs(configured, cluster).all(|spec| {
         let holder = cluster.state.role(&spec.name).and_then(|role| role.holder);

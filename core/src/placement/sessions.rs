@@ -11,14 +11,14 @@
 //! * I1: the leader takes no bucket from a living owner. The owner hands it over by itself, when it
 //!   drains or the bucket has a target. A draining node gets nothing. As a backup it is replaced
 //!   by a target, so that the bucket never has a single copy, unless no node can be the target.
-//! * I2: an owner that the leader does not know may live: a leader that has just started knows
-//!   nobody yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
+//! * I2: an owner that the leader does not know may be alive: a leader that has just started knows
+//!   no members yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
 //!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
 //!   It also waits for an owner whose death is in doubt (see `outage`): the backup may lack copies.
 //!   If the owner is suspected, it waits for a backup whose death is in doubt.
 //! * I4: a node that does not follow the log gets a bucket only if no other node can. As a backup
-//!   it keeps its buckets, and becomes their owner when that one drains or dies.
+//!   it keeps its buckets, and becomes their owner when the owner drains or dies.
 //! * I5: buckets move only while all replicas are healthy, because saves may wait for a target. The
 //!   leader cancels all moves at the first trouble, and when none has ended for [`STABLE_FOR`]. It
 //!   cannot do so while placement is paused. A target for a draining backup is never cancelled for
@@ -139,7 +139,7 @@ impl SessionPlacement {
     }
 }
 
-/// What is known of those that hold buckets, or may.
+/// The state of the nodes that hold buckets or may get some.
 struct Plan<'a> {
     members: &'a BTreeMap<NodeId, Member>,
     /// Unknown holders count as gone (I2), and dead ones are not waited for (I3).
@@ -147,9 +147,9 @@ struct Plan<'a> {
     /// Buckets per process, with those that this plan has given it so far.
     held: BTreeMap<Peer, BucketCounts>,
     draining: BTreeSet<Peer>,
-    /// Those that the leader declared dead during an outage (I3).
+    /// Nodes that the leader declared dead during an outage (I3).
     in_doubt: BTreeSet<NodeId>,
-    /// Those that do not follow the log, and so would not learn of a new bucket (I4).
+    /// Nodes that do not follow the log, and so would not learn of a new bucket (I4).
     lagging: BTreeSet<Peer>,
     /// Buckets that have a target lose it (I5).
     cancels_moves: bool,
@@ -168,7 +168,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// What is known of this very boot.
+    /// The member entry of exactly this boot.
     fn member(&self, peer: Peer) -> Option<&'a Member> {
         self.members.get(&peer.node).filter(|it| it.peer() == peer)
     }
@@ -190,7 +190,7 @@ impl<'a> Plan<'a> {
         self.held.keys().all(is_healthy)
     }
 
-    /// What the members that are healthy hold, even if it is nothing.
+    /// The bucket counts of all healthy members, including those without buckets.
     fn held_by_all(&self) -> BTreeMap<Peer, BucketCounts> {
         let healthy = self.members.values().filter(|it| self.is_healthy(it));
         BTreeMap::from_iter(healthy.map(|it| (it.peer(), self.held(it.peer()))))
@@ -323,7 +323,7 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// Counts one bucket for another process.
+    /// Moves one bucket from the count of `from` to that of `to`.
     fn transfer(&mut self, part: usize, from: Peer, to: Peer) {
         self.held.entry(from).or_default()[part] -= 1;
         self.held.entry(to).or_default()[part] += 1;
@@ -369,7 +369,7 @@ impl<'a> Plan<'a> {
         member.state == State::Alive && !member.is_witness && !is_draining
     }
 
-    /// Whether it also follows the log.
+    /// Whether a member may get buckets and follows the log.
     fn is_healthy(&self, member: &Member) -> bool {
         self.is_eligible(member) && !self.lagging.contains(&member.peer())
     }

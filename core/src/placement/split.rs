@@ -1,30 +1,30 @@
-//! Advice to hosts that would go on without a quorum: whether this node belongs to the side of a
-//! partition that may.
+//! Split-brain advice for hosts that would keep serving without a quorum: whether this node is on
+//! the side of a partition that may continue.
 //!
-//! What goes through the control log needs no advice: without a majority nothing is decided there.
-//! Some hosts serve more than that, such as a cache that takes writes on every node. [`decide`]
-//! tells such a host about its own node. It changes no role and no member.
+//! The control log needs no advice: it commits nothing without a majority. Some hosts also serve
+//! requests outside the log, such as a cache that takes writes on every node. [`decide`] advises
+//! such a host about its own node. It changes no role and no member.
 //!
 //! Example: n1 to n5 are members, and a partition leaves n1 and n2 alone. After 10 s without
-//! another change n1 and n2 are advised to stop, and n3 to n5 to go on, with
+//! another change n1 and n2 are advised to stop, and n3 to n5 to continue, with
 //! [`Strategy::KeepMajority`]. A dead node counts until it is removed: had n4 crashed before, each
 //! side would have two of five, and both would stop.
 //!
-//! A node without a quorum counts its suspects as lost. If it is alone, nobody confirms its
-//! suspicions, and it takes half a minute to declare the others dead. Under
-//! [`Strategy::LogBacked`] a node that has lost nobody counts the voters that it has no direct
-//! connection with: a neighbour's gossip can keep all alive, although the leader is out of reach.
+//! A node without a quorum counts its suspects as lost. If it is alone, no member confirms its
+//! suspicions, and it takes half a minute to declare the others dead. Under [`Strategy::LogBacked`]
+//! a node that has lost no member counts the voters without a direct connection as lost: a
+//! neighbour's gossip can keep all members alive, although the leader is out of reach.
 //!
 //! A node that restarts knows no members until it meets them. So it counts the voters of its log
 //! that it has not met as lost. A new node does not: it has served nothing that it could stop.
 //!
 //! * I1. Two sides that each see the other as lost, with the same members, are never both advised
-//!   to go on.
-//! * I2. Nothing is advised while things change; if they do for too long, everybody stops. That
-//!   time restarts when every newly lost member is back, so restarts of one node after the other do
-//!   not add up. While a side wins by count, a member that a boot has never met is no new loss.
-//!   For [`Strategy::LogBacked`] only what happens to voters counts as a change, and a
-//!   node with a quorum goes on at once: no other side can have one.
+//!   to continue.
+//! * I2. No advice is given while the members change; if they change for too long, all nodes stop.
+//!   That time restarts when every newly lost member is back, so restarts of one node after the
+//!   other do not add up. While a side wins by count, a member that a boot has never met is no new
+//!   loss. For [`Strategy::LogBacked`] only what happens to voters counts as a change, and a node
+//!   with a quorum continues at once: no other side can have one.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -39,18 +39,18 @@ use crate::membership::State;
 use crate::time::{Deadline, Time, Timer, Wake};
 
 /// Nothing is advised before the members have been the same for this long, or for ten probes on a
-/// side that wins by count. If changes less than this apart go on for 1.75 times that wait, nodes
-/// are advised to stop (I2).
+/// side that wins by count. If changes less than this apart continue for 1.75 times that wait,
+/// nodes are advised to stop (I2).
 pub const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// How often the members and the quorum are looked at while any member is lost.
+/// How often the members and the quorum are checked while any member is lost.
 const POLL: Duration = Duration::from_secs(1);
 
-/// Who goes on when some members cannot be reached.
+/// Which side of a partition keeps serving.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Strategy {
-    /// Those with a quorum in the control log.
+    /// The side with a quorum in the control log.
     #[default]
     LogBacked,
     /// The side with at least this many nodes. With twice as many members two sides could qualify,
@@ -58,7 +58,7 @@ pub enum Strategy {
     StaticQuorum(usize),
     /// The larger side; of two halves the one with the lowest id.
     KeepMajority,
-    /// Nobody.
+    /// No side: all nodes stop.
     DownAll,
 }
 
@@ -69,9 +69,10 @@ pub struct View {
     pub members: BTreeSet<NodeId>,
     /// This node has a quorum in the control log.
     pub has_quorum: bool,
-    /// When the members, or who of them can be reached, last changed.
+    /// When the members or their reachability last changed.
     pub changed: Time,
-    /// Since when some are newly lost, and changes have come less than [`STABLE_AFTER`] apart.
+    /// The start of the current series of changes: members are newly lost, and the changes are less
+    /// than [`STABLE_AFTER`] apart.
     pub unstable: Time,
     /// The time between two probes: the failure detector's verdicts come at this pace.
     pub probe_interval: Duration,
@@ -80,15 +81,16 @@ pub struct View {
 /// What a host is advised to do with its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Verdict {
-    /// Go on.
+    /// Keep serving.
     GoOn,
     /// Wait, and take no decision yet.
     Wait,
-    /// Stop serving: the other side may go on, or nobody can tell.
+    /// Stop serving: the other side may continue, or no side is known to be safe.
     Stop,
 }
 
-/// Whether this node may go on. `reachable` are the members that it reaches, itself included.
+/// Whether this node may keep serving. `reachable` are the members that it reaches, itself
+/// included.
 #[must_use]
 pub fn decide(view: &View, reachable: &BTreeSet<NodeId>, strategy: Strategy, now: Time) -> Verdict {
     let (all, here) = (view.members.len(), reachable.len());
@@ -164,8 +166,8 @@ impl Advisor {
     }
 
     /// Whether the changes were only losses, have ended in time, and leave this node connected with
-    /// a side that wins. The verdicts of one clean partition take several seconds, and the quiet
-    /// after them must not stop its winner.
+    /// a side that wins. Detecting the losses of one clean partition takes several seconds, and the
+    /// wait for stability after that must not stop the winning side.
     fn is_clear_winner(&self, cluster: &Cluster<'_>) -> bool {
         let is_connected = |it: &NodeId| *it == cluster.me.node || cluster.is_direct(*it);
         let connected = self.reachable.iter().copied().filter(is_connected);
@@ -194,7 +196,7 @@ impl Advisor {
             || has_suspects && !cluster.has_quorum
             || unknown_voters().next().is_some();
         // Strategies that count nodes need every member (I1). The quorum depends on voters alone,
-        // so no other member can stop everybody by coming and going, or by inventing ones that do.
+        // so no other member can stop all nodes by coming and going, or by inventing ones that do.
         let matters = |node: &NodeId| counts_nodes || cluster.voters.contains(*node);
         if !has_lost && !self.is_stopped {
             if !self.reachable.is_empty() && (counts_nodes || self.lost().any(matters)) {
@@ -203,7 +205,8 @@ impl Advisor {
                 self.reachable.clear();
                 self.long_lost.clear();
             }
-            // The quorum may be lost later than the suspicion came, or sooner than a connection.
+            // The quorum may be lost some time after a suspicion starts, or before a connection
+            // closes.
             return match has_suspects || lacks_quorum {
                 true => self.poll.set(now + POLL),
                 false => self.poll.stop(),
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn sides_of_a_partition_are_never_both_advised_to_go_on() {
+    fn sides_of_a_partition_are_never_both_advised_to_continue() {
         let strategies = [
             Strategy::StaticQuorum(3),
             Strategy::StaticQuorum(2),

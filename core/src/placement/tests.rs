@@ -635,13 +635,21 @@ mod voters {
         (2..=5).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
         step(&mut fixture, 1, leading);
         step(&mut fixture, 2, gone(5, false));
-        assert_eq!(step(&mut fixture, 32, tick), None, "four stand no more");
+        assert_eq!(
+            step(&mut fixture, 32, tick),
+            None,
+            "four voters tolerate no more failures"
+        );
         step(&mut fixture, 33, gone(4, false));
         assert_eq!(step(&mut fixture, 63, tick), change(&[4, 5], &[]));
         let mut fixture = voter_management(&[1, 2, 3], 3);
         step(&mut fixture, 0, alive(2, None));
         step(&mut fixture, 1, leading);
-        assert_eq!(step(&mut fixture, 99, tick), None, "two stand none");
+        assert_eq!(
+            step(&mut fixture, 99, tick),
+            None,
+            "two voters tolerate no failure"
+        );
     }
 
     #[test]
@@ -1014,7 +1022,7 @@ mod exclusive {
 
         assert_eq!(step(&mut silent, 3_309, tick), []);
         let out = step(&mut silent, 3_310, tick);
-        assert_eq!(out, [expire(&role, 5)], "it lives, and asks no more");
+        assert_eq!(out, [expire(&role, 5)], "it is alive, but no longer renews");
         assert_eq!(
             step(&mut silent, 3_320, applied(6, expire(&role, 5))),
             grant
@@ -1200,11 +1208,7 @@ mod leases_and_drains {
         let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
         assert_eq!(outputs(&mut fixture, 100, granted), [Output::ConfirmRoles]);
         assert_eq!(fixture.lease_end(), None);
-        assert_eq!(
-            outputs(&mut fixture, 150, tick),
-            [],
-            "one question at a time"
-        );
+        assert_eq!(outputs(&mut fixture, 150, tick), [], "one read at a time");
         let answered = |_: &mut Fixture| Input::RolesConfirmed(true);
         assert_eq!(outputs(&mut fixture, 400, answered), []);
         let end = Some(Time::from_millis(100 + 2_700));
@@ -1213,7 +1217,11 @@ mod leases_and_drains {
         assert_eq!(outputs(&mut fixture, 475, tick), [Output::ConfirmRoles]);
         let unanswered = |_: &mut Fixture| Input::RolesConfirmed(false);
         assert_eq!(outputs(&mut fixture, 1_200, unanswered), []);
-        assert_eq!(fixture.lease_end(), end, "no answer renews nothing");
+        assert_eq!(
+            fixture.lease_end(),
+            end,
+            "a failed read does not renew the lease"
+        );
         assert_eq!(outputs(&mut fixture, 1_300, tick), [Output::ConfirmRoles]);
         let late = outputs(&mut fixture, 1_900, answered);
         assert_eq!(late, [Output::ConfirmRoles], "little of the lease is left");
@@ -1690,7 +1698,7 @@ fn member_that_has_long_been_dead_does_not_make_restarts_add_up() {
 }
 
 #[test]
-fn node_goes_on_when_it_has_a_quorum_again_although_voters_come_and_go() {
+fn node_continues_when_it_has_a_quorum_again_although_voters_come_and_go() {
     let outages = Vec::from_iter((12..100).step_by(9).map(|secs| (4, secs..secs + 5)));
     let advice = seconds_of_advice(Strategy::LogBacked, &outages, true, |secs| secs >= 30);
     assert_eq!(advice, [10, 30]);
@@ -1723,7 +1731,7 @@ fn losses_in_a_row_spare_only_a_node_that_is_connected_with_a_majority() {
 }
 
 #[test]
-fn quorum_must_be_missing_at_two_looks_before_a_node_is_advised_to_stop() {
+fn quorum_must_be_missing_at_two_polls_before_a_node_is_advised_to_stop() {
     let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
     fixture.set_member(peer(3, 1), MemberState::Dead, |_| {});
     let mut advisor = Advisor::new(Strategy::LogBacked, true);
@@ -1895,7 +1903,7 @@ mod restarts {
         assert_eq!(cluster.at(5), Ok(Some(2)), "it is not back");
         cluster.restarted(2);
         assert_eq!(cluster.at(6), Ok(Some(2)));
-        assert_eq!(cluster.at(7), Ok(Some(2)), "well for one second");
+        assert_eq!(cluster.at(7), Ok(Some(2)), "healthy for one second");
         assert_eq!(cluster.at(8), Ok(Some(3)));
         cluster.restarted(3);
         cluster.at(9).unwrap();

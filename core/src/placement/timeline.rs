@@ -1,5 +1,5 @@
-//! One timeline per failover: when the old leader was last heard, when its loss was noticed, when
-//! another one was elected, and when that one held the roles of the leader.
+//! One timeline per failover: the last contact with the old leader, when its loss was noticed, when
+//! a new leader was elected, and when the new leader held the roles of the leader.
 //!
 //! Example: n1 leads and is killed. n2 last heard from it at 10.000 s, notices the broken
 //! connection at 10.002 s, knows n3 as the leader at 10.020 s, and has applied the grant of
@@ -32,7 +32,7 @@ pub struct Failover {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Timeline {
     leader: Option<NodeId>,
-    /// When that leader was last heard; `None` if it is this node.
+    /// The last contact with that leader; `None` if it is this node.
     last_contact: Option<Time>,
     open: Option<Open>,
 }
@@ -51,9 +51,9 @@ impl Timeline {
         self.last_contact = Some(at);
     }
 
-    /// Notes who leads, and whether by a transfer. Returns a failover that is over, and whether it
-    /// began with a transfer. `are_granted` tells whether a leader holds the roles that live with
-    /// it.
+    /// Records the current leader, and whether a transfer elected it. Returns a completed failover,
+    /// and whether it began with a transfer. `are_granted` returns whether a leader holds all roles
+    /// that are placed on the leader.
     pub(super) fn review(
         &mut self,
         now: Time,
@@ -108,12 +108,16 @@ mod tests {
         assert_eq!(at(10_002, None, Some(old)), None);
         assert_eq!(at(10_020, Some(new), Some(old)), None);
         let (failover, is_by_transfer) = at(10_023, Some(new), Some(new)).unwrap();
-        assert!(!is_by_transfer, "the first election tells");
+        assert!(!is_by_transfer, "the first election decides");
         let spans = [failover.noticed, failover.elected, failover.granted];
         assert_eq!(spans.map(|span| span.as_millis()), [2, 20, 23]);
         assert_eq!((failover.from, failover.to), (old, new));
         assert_eq!(at(10_030, Some(new), Some(new)), None);
         assert_eq!(at(11_000, None, Some(new)), None);
-        assert_eq!(at(11_010, Some(new), Some(new)), None, "it leads on");
+        assert_eq!(
+            at(11_010, Some(new), Some(new)),
+            None,
+            "the same node still leads"
+        );
     }
 }

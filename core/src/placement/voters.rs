@@ -4,7 +4,7 @@
 //! there are as many as there should be, and dead voters without a replacement are removed when
 //! fewer voters tolerate more failures. The new voter comes from the zone with the fewest. Voters
 //! that leave the cluster are replaced at once, or removed where there is no learner. A voter that
-//! is rebuilt gives up its vote; the vote waits for it as long as it would for a dead node.
+//! is rebuilt gives up its vote, which stays reserved for it as long as for a dead node.
 //!
 //! An outage of one zone moves its votes to the others, and one of those can end up with a
 //! majority. Votes then return, one at a time, until the cluster survives the loss of any one zone.
@@ -12,15 +12,16 @@
 //! Example: of n1 to n8 the first five vote, and n1 and n2 are to leave. The leader proposes that
 //! n6 and n7 vote in their place. Without n6 to n8 it would propose that n3, n4 and n5 vote alone.
 //!
-//! * I1. One change at a time; it is proposed again only when it is over or `RETRY` has passed.
+//! * I1. One change at a time; it is proposed again only when it has ended or `RETRY` has passed.
 //! * I2. A change never lowers the number of voters that may fail, and never turns an odd number of
 //!   voters into an even one, which needs one more vote and survives no more failures. The
 //!   exception is a node that is removed or leaves: it loses its vote unless it is the last voter,
-//!   or the others would have no live majority. Where smaller steps lead there, the dead go first.
+//!   or the others would have no live majority. If the removal takes several steps, dead voters are
+//!   removed first.
 //! * I3. A witness becomes a voter only as the last of a change, when no other live learner is left
 //!   for that place, or none in a zone that needs the vote; the number of voters is odd then, and
-//!   most of them are live members that are no witnesses. Nor are voters let go where that would
-//!   leave less than such a majority. A rebuilt witness gets its own vote back, like any voter.
+//!   most of them are live members that are no witnesses. No voter is removed if that would leave
+//!   less than such a majority. A rebuilt witness gets its own vote back, like any voter.
 //! * I4. A witness that is left as the only voter gives its vote to a learner with data, unless the
 //!   voters can grow: no role is served while only witnesses vote.
 //! * I5. A live voter loses its vote for the sake of zones only if the nodes allow a spread that
@@ -28,7 +29,7 @@
 //!
 //! Whether a learner holds enough of the log is judged by Raft, which refuses it until then.
 //!
-//! Deliberately absent: letting healthy voters go when there are more than there should be.
+//! Deliberately absent: demoting healthy voters when there are more than there should be.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -59,7 +60,7 @@ settings! {
         /// a host asks for it; a voter that leaves is then not replaced.
         target: usize = 5; 0 => VOTERS_MAX;
         /// A voter that is dead or being rebuilt for this long is replaced. Shorter moves votes at
-        /// each restart; longer leaves the cluster with less to spare.
+        /// each restart; longer delays the return to full fault tolerance.
         replace_after: Duration = secs(30), wan secs(120); secs(1) => secs(86_400);
         /// If the loss of one zone would end the quorum, and other zones have learners that can
         /// prevent that, move votes to them: one in each `replace_after`.
@@ -67,7 +68,7 @@ settings! {
     }
 }
 
-/// Which voters are gone, and what is proposed about it.
+/// Tracks the voters that are gone, and the pending voter change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct VoterManagement {
     /// With 0 the voters change only when a host asks for it.
@@ -78,9 +79,9 @@ pub(super) struct VoterManagement {
     unbalanced: Option<Time>,
     /// Since when each voter that is dead or has left is gone.
     gone: BTreeMap<NodeId, Time>,
-    /// Who voted at the last review.
+    /// The voters at the last review.
     voters: BTreeSet<NodeId>,
-    /// Until when a vote waits for a node that has lost it.
+    /// Until when a vote stays reserved for a node that has lost it.
     kept_for: BTreeMap<NodeId, Time>,
     /// Learners that are passed over, and until when.
     not_ready: BTreeMap<NodeId, Time>,
@@ -280,8 +281,8 @@ impl VoterManagement {
     }
 
     /// A swap of a voter, in a zone whose loss would end the quorum, for a learner in a zone that
-    /// can take one more vote (I5). `None` while any voter is not live. `is_free` says whether a
-    /// voter may leave the vote to the others.
+    /// can take one more vote (I5). `None` while any voter is not live. `is_free` returns whether a
+    /// voter may be demoted, given the voters after the swap.
     fn to_other_zone(
         &self,
         cluster: &Cluster<'_>,
@@ -352,7 +353,7 @@ fn shrink(dead: &BTreeSet<NodeId>, wanted: usize, cluster: &Cluster<'_>) -> Opti
     let without_dead = Some(without(gone.take(wanted).collect())).filter(|it| {
         it.remove.len() == wanted && voters.len() >= wanted + 2 && is_well_composed(it, cluster)
     });
-    // These go even if that leaves an even number.
+    // These are removed even if that leaves an even number.
     let must_go = |node: &NodeId| cluster.is_removed_or_leaving(*node) || cluster.has_left(*node);
     let mut all: BTreeSet<NodeId> = dead.iter().copied().filter(must_go).collect();
     if all.len() == voters.len() {
@@ -403,7 +404,7 @@ fn swap(
         VoterChange { add, remove }
     };
     let change = change_to(add);
-    // A live witness without a vote, if those that hold data leave a place (I3).
+    // A live witness without a vote, if the learners with data leave a place open (I3).
     let witness = spares.iter().find(|member| member.is_witness);
     let Some(witness) = witness.filter(|_| change.add.len() < count) else {
         return change;

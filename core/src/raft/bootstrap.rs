@@ -1,4 +1,4 @@
-//! How a cluster comes to be, and how a node finds out that it has lost its disk.
+//! The bootstrap of a cluster, and how a node detects that it has lost its disk.
 //!
 //! A node whose log is new cannot know whether it ever had another one. If it had, it has promised
 //! votes and entries that others still count on. So it takes no part in consensus, as during a
@@ -7,19 +7,20 @@
 //!
 //! An example with the initial voters n1, n2 and n3, whose logs have the ids 7, 8 and 9:
 //!
-//! 1. All start for the first time. Both others answer each node that they know its id; it writes
-//!    [`Record::Bootstrapped`] with all three ids, and votes from then on: the cluster is there.
+//! 1. All start for the first time. Each node gets an answer from both others that they know its
+//!    id. It writes [`Record::Bootstrapped`] with all three ids, and votes from then on.
 //! 2. n3 loses its disk and comes back with a new log, id 5. n1 and n2 know it as 9. So n3 had a
-//!    log that may have promised something: a leader demotes it, and n3 learns again.
+//!    log that may have promised something: a leader demotes it, and n3 catches up as a learner.
 //!
 //! * I1. A node bootstraps only when every other initial voter has answered that it knows the id of
 //!   its log. Such a voter had not bootstrapped when this log began: it is still new, or it
 //!   bootstrapped with this id. So no surviving log depends on a promise from an earlier log of
 //!   this node.
-//! * I2. An answer names the id it was asked about. One that was meant for an earlier log of this
-//!   node, and arrives late, proves nothing.
-//! * I3. A node that a cluster has removed gets no answer from it, only a rejection. That shows as
-//!   well that the cluster exists: the node neither bootstraps nor confirms the new log of another.
+//! * I2. An answer names the id it was asked about. An answer that was meant for an earlier log of
+//!   this node, and arrives late, proves nothing.
+//! * I3. A node that a cluster has removed gets no answer from it, only a rejection. That also
+//!   proves that the cluster exists: the node neither bootstraps nor confirms the new log of
+//!   another.
 //!
 //! `docs/decisions/014-a-cluster-is-bootstrapped-by-agreement.md` says why that is enough.
 
@@ -34,11 +35,11 @@ use super::{Cause, Message, NewLog, NewLogReply, Notice, Output, Raft, Record};
 use crate::id::{LogIndex, NodeId};
 use crate::time::{Deadline, Time, Timer, Wake};
 
-/// An initial voter that knows a leader asks the missing ones this many times. Then it joins like
-/// any other node: a silent one may be lost for good.
+/// An initial voter that knows a leader queries the silent voters this many times. Then it joins
+/// like any other node: a silent voter may be lost for good.
 const ASKED_WITH_LEADER: u32 = 10;
 
-/// Why a node takes no part in decisions yet.
+/// Why a node takes no part in consensus yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Waiting {
@@ -49,13 +50,13 @@ pub enum Waiting {
     /// Its log is new, so a leader must first record that it has no vote. That needs a majority of
     /// the voters without this node.
     Leader,
-    /// The same, but it had a vote, and the configuration does not let that happen by itself.
+    /// Its log is new, it was a voter, and its configuration does not allow an automatic rebuild.
     Consent,
-    /// Its log is new, and a cluster that runs has removed this node.
+    /// Its log is new, and a running cluster has removed this node.
     Admission,
 }
 
-/// What the node does, and what somebody can do about it.
+/// Describes what the node waits for, and what an operator can do.
 impl fmt::Display for Waiting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -91,16 +92,17 @@ impl fmt::Display for Waiting {
 /// What a node with a new log has found out so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Bootstrap {
-    /// The initial voters that know the id of this log, each with that of its own if it is new.
+    /// The initial voters that know the id of this log, each with the id of its own log if that is
+    /// new.
     known_to: BTreeMap<NodeId, Option<u64>>,
-    /// A member of a cluster that does not know it.
+    /// A member of an existing cluster that does not know the id of this log.
     unknown_to: Option<NodeId>,
     /// A member of a cluster that rejects this node as removed (I3).
     rejected_by: Option<NodeId>,
     /// A cluster counts this node among its voters.
     has_vote: bool,
     ask: Timer,
-    /// How often it has asked since a leader is known.
+    /// How often this node has sent its query since a leader is known.
     asked_with_leader: u32,
     /// What the last notice reported.
     reported: Option<Waiting>,
@@ -113,7 +115,7 @@ impl Bootstrap {
 }
 
 impl Raft {
-    /// Why this node takes no part in decisions yet; `None` when it does.
+    /// Why this node takes no part in consensus yet; `None` when it does.
     #[must_use]
     pub fn waiting(&self) -> Option<Waiting> {
         self.rebuild?;
@@ -129,19 +131,19 @@ impl Raft {
         })
     }
 
-    /// Whether a node that lost its disk is rebuilt without being told to; it is by default.
+    /// Sets whether this node rebuilds automatically after it loses its disk. The default is true.
     pub(crate) fn rebuild_by_itself(&mut self, may: bool) {
         self.rebuilds_itself = may;
     }
 
-    /// The initial voters that have not said that they know this log.
+    /// The initial voters that have not confirmed the id of this log.
     fn silent_voters(&self) -> BTreeSet<NodeId> {
         let known_to = self.bootstrap.as_ref().map(|it| &it.known_to);
         let is_silent = |node: &NodeId| known_to.is_none_or(|it| !it.contains_key(node));
         self.voters.except(self.me).filter(is_silent).collect()
     }
 
-    /// Whether an earlier log of this node voted, as far as anybody knows.
+    /// Whether this node was a voter with an earlier log, as far as its peers report.
     fn had_vote(&self) -> bool {
         self.bootstrap.as_ref().is_none_or(|it| it.has_vote)
     }
@@ -160,7 +162,8 @@ impl Raft {
         })
     }
 
-    /// The only initial voter has nobody to ask.
+    /// Arms the timer of the `NewLog` query. A single initial voter needs no answer, and does not
+    /// wait.
     pub(super) fn arm_bootstrap(&mut self, now: Time) {
         if let Some(bootstrap) = &mut self.bootstrap {
             bootstrap.ask.set(match self.voters.is_only(self.me) {
@@ -170,7 +173,8 @@ impl Raft {
         }
     }
 
-    /// Asks the voters again that have not said that they know this log: a message may be lost.
+    /// Repeats the query to the reachable nodes that have not confirmed the id of this log: a
+    /// message may be lost.
     pub(super) fn on_bootstrap_timer(&mut self, now: Time) {
         let Some(bootstrap) = &mut self.bootstrap else {
             return;
@@ -197,7 +201,7 @@ impl Raft {
         }
     }
 
-    /// "My log is new: do you know it?"
+    /// Asks a node whether it knows the id of this node's new log.
     pub(super) fn ask_about_log(&mut self, to: NodeId) {
         if let Some(rebuild) = &self.rebuild {
             self.promise(to, Message::NewLog(NewLog { id: rebuild.token }));
@@ -306,7 +310,7 @@ impl Raft {
     }
 }
 
-/// How far the rebuild of this node has come.
+/// The progress of this node's rebuild.
 ///
 /// A voter that loses its disk forgets the votes it gave and the entries it acknowledged. Its peers
 /// rebuild it under the id it had.
@@ -314,16 +318,17 @@ impl Raft {
 /// A node that forgets a promise may break it. So a rebuilding node first sends nothing: to the
 /// others it looks like a crashed node, which Raft allows. It waits for a leader and asks it to
 /// demote this node with an entry of the log. The entry carries a random token
-/// ([`Record::Rebuild`]), so it is younger than the loss. A majority of the old voters without this
-/// node must commit it; then nobody relies on the lost promises. The node is a new learner, which
-/// can be promoted like any other once it has acknowledged that its rebuild is over.
+/// ([`Record::Rebuild`]), so it was provably written after the loss. A majority of the old voters
+/// without this node must commit it; then no node relies on the lost promises. The node is a new
+/// learner, which can be promoted like any other once it has acknowledged that its rebuild is
+/// complete.
 ///
 /// * R1. The node answers nothing until a leader of its current or a later term reports the entry
 ///   as committed. So its acknowledgements cannot help a leader that was deposed before that.
-/// * R2. No vote is given, and no election tried, before the own log holds the entry: an older log
-///   may name voters that have been replaced, and this node may have been one that agreed to that.
-/// * R3. The node knows that it is being rebuilt until that is durably over. A snapshot that
-///   replaces the earlier records repeats it.
+/// * R2. The node neither votes nor campaigns before its own log holds the entry: an older log may
+///   name replaced voters, and this node may have acknowledged their replacement.
+/// * R3. The node knows that it is being rebuilt until the end of the rebuild is durable. A
+///   snapshot that replaces the earlier records repeats it.
 ///
 /// `docs/decisions/010-a-lost-voter-is-rebuilt.md` says why that is enough.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -347,8 +352,8 @@ impl Rebuild {
 }
 
 impl Raft {
-    /// Whether this node is being rebuilt, or may have to be: then it is no voter, whatever its log
-    /// says.
+    /// Whether this node is being rebuilt, or may have to be: then it does not vote, whatever its
+    /// log says.
     #[must_use]
     pub fn is_rebuilding(&self) -> bool {
         self.rebuild.is_some()
@@ -395,7 +400,8 @@ impl Raft {
             // This log now belongs to an existing cluster, so it is not new.
             self.persist(Record::Rebuild { token });
         }
-        // The leader's next heartbeat for a learner may be a second away; asked, it sends one.
+        // The leader's next heartbeat for a learner may be a second away; the query triggers one
+        // now.
         if let Some(leader) = self.leader {
             self.ask_about_log(leader);
         }

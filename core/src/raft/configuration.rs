@@ -1,8 +1,10 @@
-//! The voters change (Raft thesis §4.3): joint consensus, in force as soon as it is appended.
+//! Voter changes by joint consensus (Raft thesis §4.3). A configuration takes effect as soon as it
+//! is appended.
 //!
-//! The leader appends the joint state, and, when that is committed, by itself the new voters alone.
-//! If the leader fails in between, the next one does it, so a change that has begun always ends.
-//! Both entries carry the command that asked for the change; it takes effect with the second.
+//! The leader appends the joint configuration. When that is committed, it appends the new
+//! configuration. If the leader fails in between, the next one does it, so a change that has begun
+//! always ends. Both entries carry the command that asked for the change; it takes effect with the
+//! second.
 //!
 //! Example: n1 leads the voters {1, 2, 3}, and the learner n4 is to replace n3.
 //!
@@ -18,17 +20,17 @@
 //!   committed.
 //! * I2. A leader that a change removes leads until that is committed, without counting itself;
 //!   then it transfers leadership and steps down.
-//! * I3. A node is a learner only when the voters that leave it out are committed.
+//! * I3. A voter becomes a learner only when the configuration that omits it is committed.
 //! * I4. A node that becomes a voter holds almost the whole log already, so it delays no commit.
 //! * I5. A change begins only while a majority of the new voters is reachable, unless it is forced.
-//! * I6. A node becomes a voter only when its join or rebuild is durably over. Until then it
+//! * I6. A node becomes a voter only when the end of its join or rebuild is durable. Until then it
 //!   ignores elections, and needs a leader to finish. As a voter, it could block the election of
 //!   that leader.
 //! * I7. A change begins only when a majority of the new voters has stored a recent entry, unless
-//!   it is forced, or only adds voters and leaves one to spare. Otherwise disks that failed in an
-//!   idle cluster could end the quorum for good.
+//!   it is forced, or only adds voters and leaves at least three, which all answer. Otherwise disks
+//!   that failed in an idle cluster could end the quorum for good.
 //!
-//! An idle learner answers too seldom to be judged by that. So the first attempt to promote it is
+//! An idle learner answers too rarely for these checks. So the first attempt to promote it is
 //! refused with `LearnerNotReady`, and the learner gets every heartbeat for a while. When the
 //! change is proposed again, the learner has answered or counts as unreachable.
 
@@ -115,7 +117,7 @@ impl Raft {
         is_deferred
     }
 
-    /// The joint state that the change begins with, if it may begin now (I1, I4, I5, I6).
+    /// The joint configuration that begins the change, if it may begin now (I1, I4, I5, I6).
     fn check_change(
         &self,
         now: Time,
@@ -188,7 +190,8 @@ impl Raft {
         has_passed
     }
 
-    /// This leader has appended an entry. It is the next test of the disks, if the last one is old.
+    /// This leader has appended an entry. It becomes the recent entry that tests the voters' disks
+    /// (I7), if the previous one has expired.
     pub(super) fn renew_disk_test(&mut self, now: Time, index: LogIndex) {
         if let RaftState::Leader(state) = &mut self.state
             && now >= state.disk_test.1
@@ -198,7 +201,7 @@ impl Raft {
         }
     }
 
-    /// Takes the voters that the log ends with into force.
+    /// Adopts the last voter configuration in the log.
     pub(super) fn adopt_voters(&mut self, now: Time) {
         let (_, voters) = self.log.voters_at_end();
         if *voters == self.voters {
@@ -236,8 +239,8 @@ impl Raft {
         }
     }
 
-    /// After a commit: ends a change whose joint state is committed; a leader that is no longer a
-    /// voter steps down.
+    /// After a commit: ends a change whose joint configuration is committed; a leader that is no
+    /// longer a voter steps down.
     pub(super) fn conclude_change(&mut self, now: Time, members: &impl Members) {
         let (index, _) = self.log.voters_at_end();
         if index > self.commit || !self.is_leader() {

@@ -6,13 +6,13 @@
 //! pre-vote, a node that receives nothing raises the term for ever. Together they are stable, so
 //! neither can be turned off.
 //!
-//! Several voters may miss the leader at the same moment. While they ask whether they could win,
-//! the one with the older log gives way, or else the one with the higher id. If they split the vote
-//! all the same, they try again after a short random pause, not after another election timeout.
+//! Several voters may lose the leader at the same moment. During the pre-vote, the one with the
+//! older log yields, or else the one with the higher id. If they split the vote all the same, they
+//! try again after a short random pause, not after another election timeout.
 //!
 //! A follower whose connection to the leader breaks campaigns early: with the preset `lan` within
 //! 50 ms, and within 5 ms once the leader's address refuses a new connection. If it grants a
-//! pre-vote first, it leaves that election 50 ms.
+//! pre-vote first, it gives that election 50 ms before it campaigns.
 //!
 //! Example: n1 led term 4 and has crashed. The logs of n2 and n3 end with entry 9 of term 4.
 //!
@@ -40,12 +40,12 @@ use crate::time::Time;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Votes {
     answers: BTreeMap<NodeId, bool>,
-    /// A pre-candidate leaves the term to another one.
+    /// This pre-candidate yields to a rival.
     gives_way: bool,
 }
 
 impl Votes {
-    /// A yes is never taken back: a late refusal answers an earlier request.
+    /// A grant is final: a late refusal answers an earlier request.
     fn record(&mut self, voter: NodeId, granted: bool) {
         let answer = self.answers.entry(voter).or_insert(granted);
         *answer |= granted;
@@ -61,14 +61,14 @@ impl Votes {
     }
 }
 
-/// What recent events mean for this node's next campaign.
+/// Recent events that affect this node's next campaign.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ElectionHistory {
-    /// When the election timer was armed last: how long the silence has lasted when it fires.
+    /// When the election timer was last armed: the start of the silence that it measures.
     quiet_since: Time,
     /// Why this node campaigns before the timeout, if it does.
     expedited_by: Option<Cause>,
-    /// Until then this node leaves the election to the voter whose pre-vote it has granted.
+    /// Until then this node does not campaign against the voter whose pre-vote it has granted.
     gives_way_until: Time,
     /// The last pre-vote that came while this node had a leader: when, and from which node.
     refused_pre_vote: Option<(Time, NodeId, PreVote)>,
@@ -93,8 +93,8 @@ impl Raft {
         self.history.transfer_term == Some(self.term)
     }
 
-    /// The only voter need not wait for anybody, except, with leases, for the leader that has just
-    /// removed itself and may still answer reads.
+    /// A single voter campaigns at once. With leases it waits until it may vote again, since a
+    /// leader that has just removed itself may still answer reads.
     pub(super) fn arm_first_election(&mut self, now: Time) {
         if !self.voters.is_only(self.me) {
             return self.arm_election(now);
@@ -103,7 +103,7 @@ impl Raft {
         self.election.set(at);
     }
 
-    /// Waits a newly drawn election timeout, if this node votes.
+    /// Arms the election timer with a new random timeout, if this node votes.
     pub(super) fn arm_election(&mut self, now: Time) {
         self.history.quiet_since = now;
         self.history.expedited_by = None;
@@ -119,7 +119,7 @@ impl Raft {
         }
     }
 
-    /// An election timeout as the measured delays demand it.
+    /// An election timeout, extended for the measured delays.
     pub(super) fn extended(&self, now: Time, timeout: Duration) -> Duration {
         self.jitter.extend(now, timeout, &self.config)
     }
@@ -266,14 +266,14 @@ impl Raft {
         self.count_votes(now);
     }
 
-    /// A vote or a refusal that comes after its election is over, while still nobody leads, shows
-    /// that elections need more time.
+    /// A vote or a refusal that arrives after its election has ended, while there is still no
+    /// leader, shows that elections need more time.
     fn measure_late_vote(&mut self, now: Time, term: Term) {
         let is_in_time = term == self.term && matches!(self.state, RaftState::Candidate(_));
         if !is_in_time
             && self.leader.is_none()
             && let Some(took) = self.jitter.since_campaign(now, term)
-            // A vote that took less came too late because of a rival, not because it is slow.
+            // A faster vote missed the election because of a rival, not because of a delay.
             && took >= self.extended(now, self.config.election_timeout_min)
         {
             self.jitter.on_delay(now, took);
@@ -310,7 +310,7 @@ impl Raft {
     ///
     /// A voter that noticed it first may have asked for a pre-vote a moment ago, and would not ask
     /// again for an election timeout. So this node answers that request a second time. It does not
-    /// give way for it: the first answers may have made the other voter give up.
+    /// postpone its own campaign for that voter, which may have given up after the first answers.
     pub(super) fn on_leader_down(&mut self, now: Time) {
         self.last_contact = None;
         if let Some((at, from, ask)) = self.history.refused_pre_vote.take()
@@ -344,7 +344,7 @@ impl Raft {
             self.persist_hard_state();
         }
         if matches!(self.state, RaftState::PreCandidate(_)) {
-            // Its own attempt would only disturb the one it has just helped.
+            // Its own attempt would only disturb the candidate that it has just voted for.
             self.become_follower(now, self.term, None, Cause::ElectionLost);
         }
         self.arm_election(now);
@@ -401,16 +401,16 @@ impl Raft {
     }
 
     /// Makes the leader step down in its own term, without a successor, and notifies the other
-    /// voters. Learners elect nobody, and there may be a thousand of them.
+    /// voters. Learners do not vote, and there may be a thousand of them.
     ///
-    /// The thesis (§6.2) lets it fall silent, and the followers wait for a full election timeout.
-    /// With the notice they campaign early. To avoid a split vote each gets a rank, the most
-    /// up-to-date voter 0, and waits accordingly.
+    /// The thesis (§6.2) lets it step down silently, and the followers wait for a full election
+    /// timeout. With the notice they campaign early. To avoid a split vote each gets a rank, the
+    /// most up-to-date voter 0, and waits accordingly.
     ///
     /// * S1. The notice is a hint, like a broken connection: it shortens the election timeout and
     ///   lets pre-votes pass. Losing or repeating it does no harm. The receiver ignores it for
     ///   another term, or from a node that it does not follow.
-    /// * S2. A promise for a lease holds as long as it would without it.
+    /// * S2. The notice does not shorten the time for which a voter withholds its vote for a lease.
     pub(super) fn step_down(&mut self, now: Time, cause: Cause) {
         let mut voters: Vec<NodeId> = self.voters.except(self.me).collect();
         if let RaftState::Leader(state) = &self.state {
@@ -523,7 +523,7 @@ impl Raft {
         });
     }
 
-    /// Takes a role, and reports it together with the term and the leader.
+    /// Changes the role, and reports it together with the term and the leader.
     pub(super) fn change_state(&mut self, state: RaftState, cause: Cause) {
         let (from, to) = (self.state.role(), state.role());
         self.state = state;
@@ -555,7 +555,7 @@ impl Raft {
         self.voters.tally(answer)
     }
 
-    /// Whether a leader is alive as far as this node knows, so that nobody else should be elected
+    /// Whether a leader is alive as far as this node knows, so that no other node should be elected
     /// (I6). A leader refuses others until the quorum check makes it step down.
     fn has_leader_contact(&self, now: Time) -> bool {
         let timeout = self.config.election_timeout_min;

@@ -9,12 +9,12 @@
 //! 1. n4 asks n3 for its vote. The log of n3 does not name n4. So n3 refuses, and asks all nodes it
 //!    is connected with whether n4 votes ([`VoterQuery`]).
 //! 2. n5 answers "yes, and my log reaches entry 70" ([`VoterInfo`]). The last change of the voters
-//!    that n3 knows is entry 12, so n5 can tell.
+//!    that n3 knows is entry 12, so the answer of n5 counts.
 //! 3. n4 asks again after its next election timeout, and n3 votes for it.
 //!
-//! * I1. A node accepts voters that its own log names, changes included that may still be undone.
-//! * I2. It accepts another node if a voter that its log names says that this node votes, or if
-//!   more than half of the connected nodes do. The node itself is not asked: one liar is never
+//! * I1. A node accepts voters that its own log names, including those of uncommitted changes.
+//! * I2. It accepts another node if a voter that its log names confirms that the node votes, or if
+//!   more than half of the connected nodes do. The node in question is not asked: one liar is never
 //!   enough.
 //! * I3. An answer does not count if its sender has no log, or a log that ends before the last
 //!   change of the voters that this node knows.
@@ -28,7 +28,7 @@
 //! * I7. While voters reject a node, only a voter can confirm another node to it. Honest members
 //!   reject it too, so those that are still connected with it may all be liars.
 //!
-//! Deliberately absent: proofs. A voter that lies can always break Raft.
+//! Deliberately absent: proofs. A Byzantine voter can always break Raft.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -38,23 +38,24 @@ use super::{Cause, Message, PeerFault, Raft, RaftState, VoterInfo, VoterQuery};
 use crate::id::{LogIndex, NodeId, Term};
 use crate::time::Time;
 
-/// The most terms that one message can take a node ahead: as many as a month of elections without a
-/// pause. So nobody gets it to the last term, after which there is no election.
+/// The most that one message can raise the term by: a month of continuous elections. So no message
+/// can raise it to the highest term, after which no election is possible.
 const TERM_LEAP_MAX: u64 = 1 << 24;
-/// A node that has no term yet takes any up to this one.
+/// A node that has no term yet accepts any term up to this one.
 const FIRST_TERM_MAX: u64 = 1 << 48;
-/// A leader follows a node without a vote this many terms ahead. A former voter needs one or two.
+/// A leader is re-elected above the term of a non-voter that is at most this many terms ahead (I6).
+/// A former voter is one or two ahead.
 const REELECTION_LEAP_MAX: u64 = 100;
-/// How often it does so at most.
+/// The shortest time between two such re-elections.
 const REELECTION_INTERVAL: Duration = Duration::from_secs(60);
-/// Nodes that are asked about at a time; the one asked about longest ago is forgotten first.
+/// The maximum number of pending queries; the oldest is dropped first.
 const QUERIES_MAX: usize = 16;
-/// Nodes that are asked about one: voters that the log names, then a random sample.
+/// The maximum number of recipients of one query: voters that the log names, then a random sample.
 const ASKED_MAX: usize = 15;
-/// Seeds that an empty log trusts.
+/// The maximum number of seeds that a node with an empty log trusts.
 const INTRODUCERS_MAX: usize = 64;
 
-/// What others say of nodes that act as voters and that the own log does not name.
+/// Peers' answers about nodes that act as voters although this node's log does not name them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Eligibility {
     queries: BTreeMap<NodeId, PendingQuery>,
@@ -66,20 +67,20 @@ pub(super) struct Eligibility {
     reelected_at: Option<Time>,
 }
 
-/// Whether one node votes.
+/// A query whether one node is a voter.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct PendingQuery {
     asked_at: Time,
-    /// Who was asked and can tell, and whether it said yes.
+    /// The queried peers whose answers count (I3), and whether each has confirmed the node.
     answers: BTreeMap<NodeId, bool>,
-    /// Who said no. One node may lag, so the sender is at fault only if all say no, or if the query
-    /// confirms nothing.
+    /// The peers that denied it. One peer may lag, so the node in question is reported as faulty
+    /// only if all deny it, or if the query ends without a confirmation.
     denied_by: BTreeSet<NodeId>,
 }
 
 impl Raft {
-    /// Whether this node follows or elects another one in that term. If it does not know, it asks
-    /// others, at most once in an election timeout, and knows when the next message comes.
+    /// Whether this node may follow or elect `node` in `term`. If it does not know, it queries its
+    /// peers, at most once per election timeout, and uses their answers for the next message.
     pub(super) fn is_eligible(&mut self, now: Time, node: NodeId, term: Term) -> bool {
         self.end_rejection_if_voter(node);
         let is_accepted = self.leader == Some(node) && self.term == term;
@@ -97,19 +98,19 @@ impl Raft {
         self.is_confirmed(node)
     }
 
-    /// Whether a node votes as far as the own log tells, changes included that may be undone.
+    /// Whether a node is a voter according to this node's log, including uncommitted changes.
     #[must_use]
     pub fn is_voter_in_log(&self, node: NodeId) -> bool {
         self.log.may_vote(node, self.commit)
     }
 
-    /// Whether this node accepts `node`, and its confirmations of others, without asking anybody.
+    /// Whether this node accepts `node`, and its confirmations of others, without a query.
     fn is_trusted(&self, node: NodeId) -> bool {
         let is_new = self.log.last_index() == LogIndex(0);
         self.is_voter_in_log(node) || is_new && self.eligibility.introducers.contains(&node)
     }
 
-    /// Whether others say that a node votes (I2, I4, I7).
+    /// Whether peers confirm that a node votes (I2, I4, I7).
     fn is_confirmed(&self, node: NodeId) -> bool {
         let Some(PendingQuery { answers, .. }) = self.eligibility.queries.get(&node) else {
             return false;
@@ -206,12 +207,12 @@ impl Raft {
         introducers.insert(by);
     }
 
-    /// The own log names other voters than before: the answers are old.
+    /// The voters in this node's log have changed, so the answers are stale.
     pub(super) fn forget_queries(&mut self) {
         self.eligibility.queries.clear();
     }
 
-    /// Whether no number of elections explains the term of a message (I5).
+    /// Whether the term of a message is too far ahead to result from elections (I5).
     pub(super) fn is_leap(&self, message: &Message) -> bool {
         let most = match self.term {
             Term(0) => FIRST_TERM_MAX,
@@ -220,7 +221,7 @@ impl Raft {
         message.term().is_some_and(|term| term.0 > most)
     }
 
-    /// A node is in a later term, as its answer says. A voter's term is taken (I6).
+    /// A reply carries a higher term. A voter's term is adopted; for other senders see I6.
     pub(super) fn on_later_term(&mut self, now: Time, from: NodeId, term: Term) {
         if self.is_voter_in_log(from) {
             return self.adopt_term(now, term);

@@ -5,9 +5,9 @@
 //! late, and a fixed timeout elects another leader each time.
 //!
 //! A *delay* is how much later than due something happened: a tick, after its deadline (then this
-//! machine starves); a heartbeat, after the last one and its interval (then the leader's machine
-//! does, or the network); for a leader, the answers of a majority in the same way; a vote that
-//! missed its election, after the campaign began. The node keeps the longest delay of the last
+//! machine is overloaded); a heartbeat, after the last one and its interval (then the leader's
+//! machine is, or the network); for a leader, the answers of a majority in the same way; a vote
+//! that missed its election, after the campaign began. The node keeps the longest delay of the last
 //! 5-10 s, and no timeout is shorter than [`MARGIN`] times that.
 //!
 //! An example with timeouts of 150-300 ms and a heartbeat every 50 ms:
@@ -16,8 +16,8 @@
 //! 2. A compiler starts. A heartbeat arrives 130 ms after the last one: 80 ms late. From now on
 //!    timeouts are at least 4 · 80 = 320 ms, drawn from 320-640 ms.
 //! 3. The process does not run for half a second. Its timeout of 400 ms fires 150 ms late, which
-//!    raises the least timeout to 600 ms. 550 ms of silence are less, so the node waits on instead
-//!    of campaigning, and finds the leader's heartbeats in its inbox.
+//!    raises the least timeout to 600 ms. 550 ms of silence are less, so the node keeps waiting
+//!    instead of campaigning, and finds the leader's heartbeats in its inbox.
 //! 4. The compiler ends. 5-10 s later timeouts are drawn from 150-300 ms again.
 //!
 //! * J1. A timeout is never shorter than configured, nor longer than [`TIMEOUT_MAX`] unless it is
@@ -30,7 +30,7 @@
 //! * J5. Late answers extend a leader's timeouts only if it is new, its own disk is slow too, or
 //!   they are extended already. Otherwise its own network may have failed, so it steps down after
 //!   the configured time. If all links are slow, its successor counts as new and keeps leading.
-//! * J6. A slow sync of the own disk counts only while no leader is known. It makes no heartbeat
+//! * J6. A slow sync of the local disk counts only while no leader is known. It makes no heartbeat
 //!   late, but a voter would otherwise campaign against a candidate that waits for its vote.
 
 use core::time::Duration;
@@ -42,8 +42,8 @@ use crate::time::Time;
 /// The election timeout is at least this multiple of the longest recent delay. Delays have a long
 /// tail: the next one may be several times as long as all before.
 const MARGIN: u32 = 4;
-/// The longest timeout that delays can lead to. With 0.75-1.5 s a machine must stop for 750 ms
-/// to cause an election. What takes even longer is an outage and no delay.
+/// The upper limit of an extended timeout. With 0.75-1.5 s a machine must stop for 750 ms to cause
+/// an election. A delay above this limit counts as an outage, and is ignored.
 const TIMEOUT_MAX: Duration = Duration::from_millis(1500);
 /// A delay is remembered for one to two windows.
 const WINDOW: Duration = Duration::from_secs(5);
@@ -51,9 +51,9 @@ const WINDOW: Duration = Duration::from_secs(5);
 /// The delays that this node has measured.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Jitter {
-    /// In the present window.
+    /// The longest delay in the current window.
     longest: Duration,
-    /// In the window before it.
+    /// The longest delay in the previous window.
     longest_before: Duration,
     window_start: Time,
     /// When the last message of the leader arrived.
@@ -62,7 +62,7 @@ pub(super) struct Jitter {
     answers_count_until: Time,
     /// For how long no majority had answered when this node sent its last heartbeat.
     quorum_silence: Duration,
-    /// Where its log ended then.
+    /// The last index of its log at that heartbeat.
     last_index: LogIndex,
     /// The campaign of this node whose votes are timed, and when it began.
     campaign: Option<(Term, Time)>,

@@ -1,5 +1,5 @@
-//! The log in memory: contiguous entries, terms never decreasing (Raft thesis §3.5), and what is
-//! remembered of those before the first one that is kept.
+//! The log in memory: contiguous entries, terms never decreasing (Raft thesis §3.5), and the index,
+//! term and voters at the end of the compacted prefix.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use crate::voters::Voters;
 /// The entries after the compacted prefix (`base`), and the voter configurations in them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Log {
-    /// The last entry that is not kept; 0 if all are.
+    /// The index of the last compacted entry; 0 if there is none.
     base: LogIndex,
     base_term: Term,
     entries: Vec<Entry>,
@@ -48,21 +48,21 @@ impl Log {
         self.voters.iter().map(|(_, voters)| voters)
     }
 
-    /// The voters that the whole log establishes, and by which entry.
+    /// The last voter configuration in the log, and the index of its entry.
     pub(super) fn voters_at_end(&self) -> (LogIndex, &Voters) {
         let (at, voters) = &self.voters[self.voters.len() - 1];
         (*at, voters)
     }
 
-    /// The voters in force as of an entry, and the one that established them.
+    /// The voter configuration as of `index`, and the index of its entry.
     pub(super) fn voters_at(&self, index: LogIndex) -> (LogIndex, &Voters) {
         let until = self.voters.partition_point(|(at, _)| *at <= index);
         let (at, voters) = &self.voters[until.saturating_sub(1)];
         (*at, voters)
     }
 
-    /// Whether a node votes in any configuration that may take effect: the last voters that are
-    /// committed, and all since.
+    /// Whether a node votes in any configuration that may take effect: the last committed one, or
+    /// any later one.
     pub(super) fn may_vote(&self, node: NodeId, commit: LogIndex) -> bool {
         let votes = |(_, voters): &(LogIndex, Voters)| voters.contains(node);
         // The last configuration is always possible, and checking it needs no search.
@@ -70,7 +70,7 @@ impl Log {
             || self.possible_configurations(commit).iter().any(votes)
     }
 
-    /// The entry that established the last voters that are surely committed.
+    /// The index of the last configuration that is known to be committed.
     pub(super) fn committed_config_index(&self, commit: LogIndex) -> LogIndex {
         let first = self.possible_configurations(commit).first();
         first.map_or(LogIndex(0), |(index, _)| *index)
@@ -89,7 +89,7 @@ impl Log {
         &self.voters[from..]
     }
 
-    /// The last entry that is not kept, 0 if all are.
+    /// The index of the last compacted entry; 0 if there is none.
     pub(super) fn base(&self) -> LogIndex {
         self.base
     }
@@ -107,8 +107,8 @@ impl Log {
         self.entries.get(self.position(index)?)
     }
 
-    /// The term at `index`; 0 before the first entry, `None` after the last one and where the
-    /// entry is not kept.
+    /// The term at `index`; 0 before the first entry, `None` after the last one and for a compacted
+    /// entry.
     pub(super) fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index == self.base {
             return Some(self.base_term);
@@ -134,8 +134,8 @@ impl Log {
         LogIndex(self.base.0 + kept as u64)
     }
 
-    /// How many of `entries`, from the first one, are already here. What is not kept is committed,
-    /// so no leader has anything else there.
+    /// How many of `entries`, from the first one, this log already holds. Compacted entries are
+    /// committed, so they match those of any leader.
     pub(super) fn known(&self, entries: &[Entry]) -> usize {
         let is_here = |entry: &&Entry| {
             entry.index < self.base || self.term_at(entry.index) == Some(entry.term)
@@ -151,7 +151,7 @@ impl Log {
         self.entries.push(entry);
     }
 
-    /// Puts contiguous entries at their place, and removes the entries that were there and after.
+    /// Truncates the log at the index of the first entry, and appends the contiguous `entries`.
     /// True if that adds or removes a change of the voters.
     pub(super) fn put(&mut self, entries: &[Entry]) -> bool {
         let Some(at) = entries.first().and_then(|first| self.position(first.index)) else {
@@ -177,7 +177,7 @@ impl Log {
         beyond.map_or(self.base, |entry| entry.index)
     }
 
-    /// Keeps only what comes after `index`.
+    /// Drops the entries up to and including `index`.
     pub(super) fn drop_up_to(&mut self, index: LogIndex) {
         let (Some(term), Some(at)) = (self.term_at(index), self.position(index)) else {
             return;
@@ -202,7 +202,7 @@ impl Log {
         rest[..taken].to_vec()
     }
 
-    /// All entries from `index` on; none if it is not kept.
+    /// All entries from `index` on; none if that entry is compacted.
     pub(super) fn entries_from(&self, index: LogIndex) -> &[Entry] {
         let rest = self.position(index).and_then(|at| self.entries.get(at..));
         rest.unwrap_or_default()
@@ -214,16 +214,16 @@ impl Log {
     }
 }
 
-/// The voters that entries establish.
+/// The voter configurations in `entries`.
 fn changes(entries: &[Entry]) -> impl Iterator<Item = (LogIndex, Voters)> {
     let changes = entries.iter();
     changes.filter_map(|entry| Some((entry.index, Voters::clone(entry.voters.as_ref()?))))
 }
 
-/// What an entry takes beside its command.
+/// The size of an entry without its command.
 const ENTRY_BYTES: usize = 32;
 
-/// Bytes of an entry, about.
+/// The approximate size of an entry in bytes.
 pub(super) fn size_of(entry: &Entry) -> usize {
     size_of_data(entry.data.len())
 }

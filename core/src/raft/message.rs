@@ -1,5 +1,5 @@
-//! What voters say to each other (Raft thesis §3, §9.6). One struct per message, so that the frame
-//! header names its type.
+//! The messages of Raft (Raft thesis §3, §9.6). One struct per message, so that the frame header
+//! names its type.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -44,7 +44,7 @@ pub enum Message {
     TimeoutNow(TimeoutNow),
     /// A part of a snapshot, for a follower whose next entry the leader has compacted.
     InstallSnapshot(Box<InstallSnapshot>),
-    /// How much of it has arrived; once it is durable, `AppendReply` says so.
+    /// How much of a snapshot has arrived. An `AppendReply` acknowledges it once it is durable.
     SnapshotReply(SnapshotReply),
     /// A follower or learner asks the leader for a read index (thesis §6.4).
     ReadIndex(ReadIndex),
@@ -54,19 +54,19 @@ pub enum Message {
     LeaderStepDown(LeaderStepDown),
     /// A node with a new log asks its peers whether they know the id of that log.
     NewLog(NewLog),
-    /// What the sender knows of that log.
+    /// The id under which the sender knows the receiver's log.
     NewLogReply(NewLogReply),
     /// The sender asks whether a node votes. That node leads or campaigns, but the sender's log
     /// does not name it as a voter.
     VoterQuery(VoterQuery),
-    /// What the sender knows of that node's vote.
+    /// Whether the sender's log names that node as a voter.
     VoterInfo(VoterInfo),
     /// A heartbeat that overtakes a long append or a snapshot.
     Heartbeat(Heartbeat),
 }
 
 impl Message {
-    /// What a node may send at once, while this promise waits for the disk.
+    /// The `Syncing` reply that a node may send at once, while this promise waits for the disk.
     pub(crate) fn while_syncing(&self) -> Option<Message> {
         let Message::AppendReply(reply) = self else {
             return None;
@@ -91,7 +91,7 @@ impl Message {
         is_later && index.0 / BLOCK == old_index.0 / BLOCK
     }
 
-    /// The term it is about, if it is about one.
+    /// The term in the message, if it has one.
     pub(super) fn term(&self) -> Option<Term> {
         Some(match self {
             Message::PreVote(ask) => ask.term,
@@ -168,7 +168,8 @@ pub struct Append {
     pub round: u64,
     /// The entry before the first one sent.
     pub prev_index: LogIndex,
-    /// The term of that entry. The follower takes the entries only if its own has the same.
+    /// The term of that entry. The follower accepts the entries only if its entry there has this
+    /// term.
     pub prev_term: Term,
     /// The leader's commit index.
     pub commit: LogIndex,
@@ -187,19 +188,19 @@ impl Append {
 pub struct AppendReply {
     /// The follower's term.
     pub term: Term,
-    /// The round it answers; none if the message was of an earlier term.
+    /// The round it answers; [`Append::UNANSWERED`] if the message was of an earlier term.
     pub round: u64,
-    /// What became of it.
+    /// The result of the append.
     pub outcome: AppendOutcome,
-    /// The follower is to leave the cluster: another node should vote in its place.
+    /// The follower is leaving the cluster: another node should vote in its place.
     pub is_leaving: bool,
-    /// The follower still joins or is being rebuilt: it would ignore an election.
+    /// The follower is still joining or is being rebuilt: it would ignore an election.
     pub is_rebuilding: bool,
-    /// For how long after the append the follower elects nobody; 0 if it has leases off.
+    /// For how long after the append the follower grants no vote; 0 if it has leases off.
     pub withholds_votes_ms: u32,
 }
 
-/// What became of an [`Append`].
+/// The result of an [`Append`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum AppendOutcome {
     /// The follower's log equals the leader's up to `index`, durably.
@@ -228,7 +229,7 @@ pub enum AppendOutcome {
 pub struct Heartbeat {
     /// The leader's term.
     pub term: Term,
-    /// Repeated in the answer. An ordinary heartbeat that is sent with this one has the same.
+    /// Repeated in the answer. An ordinary heartbeat that is sent with this one has the same round.
     pub round: u64,
     /// The leader's commit index. It applies only to a log that ends with an entry of `term`.
     pub commit: LogIndex,
@@ -254,7 +255,7 @@ pub struct InstallSnapshot {
     pub part: SnapshotPart,
 }
 
-/// The answer to [`InstallSnapshot`] while something is missing.
+/// The answer to [`InstallSnapshot`] that reports how much has arrived.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SnapshotReply {
     /// The follower's term.
@@ -263,11 +264,12 @@ pub struct SnapshotReply {
     pub round: u64,
     /// The last entry that the snapshot covers.
     pub index: LogIndex,
-    /// Its bytes that have arrived.
+    /// The number of its bytes that have arrived.
     pub held: u64,
 }
 
-/// A request for the read index of one read. It has no term: what it asks holds in any.
+/// A request for the read index of one read. It has no term, since the leader of any term may
+/// answer it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReadIndex {
     /// A random number of the sender's boot.
@@ -286,7 +288,7 @@ pub enum ReadPurpose {
     /// It renews the lease of its roles, so the reads of hosts must not crowd it out. The leader
     /// waits only for such leases: no other request may renew one.
     Renewal,
-    /// It finds out whether a renewal would end in time. This renews nothing on either side.
+    /// It tests whether a renewal would complete in time. This renews nothing on either side.
     RenewalTest,
 }
 
@@ -311,7 +313,7 @@ pub struct LeaderStepDown {
     pub rank: u32,
 }
 
-/// A new log, and a question about it.
+/// Asks whether the receiver knows the id of the sender's new log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NewLog {
     /// The random id of the sender's log.
@@ -321,17 +323,17 @@ pub struct NewLog {
 /// The answer to [`NewLog`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct NewLogReply {
-    /// The id under which the sender knows the receiver's log. If its own log is new, that is the
-    /// one it was asked about; otherwise the one with which they bootstrapped the cluster, if they
-    /// did so together.
+    /// The id under which the sender knows the receiver's log. If the sender's log is new too, this
+    /// is the id in the query. Otherwise it is the id recorded at the bootstrap, if both nodes
+    /// bootstrapped the cluster together.
     pub yours: Option<u64>,
     /// The id of the sender's log, while that is new.
     pub own: Option<u64>,
-    /// As far as the sender's log tells, the receiver votes.
+    /// Whether the receiver is a voter according to the sender's log.
     pub has_vote: bool,
 }
 
-/// A question about a node that leads or campaigns, and that the sender's log does not name.
+/// Asks whether a leader or candidate is a voter, because the sender's log does not name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VoterQuery {
     /// The leader or candidate in question.
@@ -343,7 +345,7 @@ pub struct VoterQuery {
 pub struct VoterInfo {
     /// The node asked about.
     pub node: NodeId,
-    /// Whether it votes, as far as the sender's log tells.
+    /// Whether it is a voter according to the sender's log.
     pub has_vote: bool,
     /// The last entry of the sender's log.
     pub last_index: LogIndex,

@@ -1,9 +1,9 @@
 //! Raft: pre-vote and check-quorum election, log replication, commit and recovery (Raft thesis §3,
 //! §9.6, §6.2).
 //!
-//! The machine never sees the disk. What it writes goes out as [`Output::Persist`], what depends on
-//! the writes as [`Output::Promise`]; the node holds a promise until everything persisted
-//! before it is durable. A promise to itself comes back as a message: so its own vote and its own
+//! The state machine does no disk I/O. It emits each write as [`Output::Persist`], and each message
+//! that depends on writes as [`Output::Promise`]. The node holds a promise until all earlier writes
+//! are durable. A promise to the node itself returns as an input, so its own vote and
 //! acknowledgement count exactly when they are durable.
 //!
 //! Example: n1 leads n2 and n3. All three logs end with entry 7, which is committed.
@@ -17,17 +17,17 @@
 //!
 //! Invariants:
 //!
-//! * I1. At most one vote per term, durable before it is known to anyone, so at most one leader per
+//! * I1. At most one vote per term, durable before it is sent, so there is at most one leader per
 //!   term (§3.4).
 //! * I2. A node asks for votes, and leads, only after its own vote is durable. Otherwise it could
-//!   crash, forget the term with a part of its log, campaign in the same term again and be elected
-//!   by answers to its first request, which were given to a longer log.
+//!   crash, forget the term with a part of its log, campaign in the same term again and win with
+//!   votes that were granted to its first request, for a longer log.
 //! * I3. A leader never changes its own entries; a follower removes entries only on a conflicting
 //!   term, and never a committed one (§3.5).
-//! * I4. An acknowledgement is a promise even when its message brought nothing new: what it claims
-//!   may be unsynced.
+//! * I4. An acknowledgement is a promise even when the append carried no new entries: the entries
+//!   that it acknowledges may not be durable yet.
 //! * I5. Only an entry of the current term is committed by counting (§3.6.2). The commit index
-//!   never decreases, and each entry is handed out once, in order.
+//!   never decreases, and each entry is reported once, in order.
 //! * I6. A voter in contact with a leader refuses to elect another one and keeps its term (§6.2,
 //!   §9.6); a leader that no majority answers steps down (check-quorum).
 //! * I7. A snapshot covers committed entries only. Once it is durable, the node may drop the
@@ -35,11 +35,10 @@
 //!
 //! Layout: `election` (roles, votes, timeouts) with `jitter` (timeouts grow with measured delays),
 //! `eligibility` (of leaders and candidates), `replication` (the leader and its followers) over
-//! `progress` (what the leader knows of one follower), `configuration` (the voters change),
-//! `transfer` (of leadership; witnesses), `reads` (linearizable, with and without a lease), `log`
-//! (in memory), `snapshot` (taken, sent and installed), `storage` (the durable records, and what
-//! they tell after a restart), `bootstrap` (of a cluster, and of a node that has lost its disk);
-//! `message`, `notice`.
+//! `progress` (what the leader knows of one follower), `configuration` (voter changes), `transfer`
+//! (of leadership; witnesses), `reads` (linearizable, with and without a lease), `log` (in memory),
+//! `snapshot` (taken, sent and installed), `storage` (the durable records, and recovery from them),
+//! `bootstrap` (of a cluster, and of a node that has lost its disk); `message`, `notice`.
 
 mod bootstrap;
 mod configuration;
@@ -100,24 +99,25 @@ settings! {
     pub struct Config in "raft" {
         /// Time between two heartbeats of the leader.
         heartbeat_interval: Duration = ms(50), wan ms(250); ms(1) => secs(60);
-        /// A learner with an up-to-date log gets one heartbeat in this many, in turn with the
-        /// others; or fewer, since each heartbeat goes to about ten learners at most. A larger
-        /// number costs the leader less, and a learner detects a lost message later.
+        /// The leader sends every Nth heartbeat to a learner with an up-to-date log, in rotation.
+        /// In a large cluster it sends fewer, since each heartbeat goes to about ten learners at
+        /// most. A larger number costs the leader less, and a learner detects a lost message later.
         learner_heartbeat_divisor: u32 = 20; 1 => 1_000;
-        /// A follower waits at least this long without a leader; at least 3 heartbeats. While the
-        /// node measures delays it waits longer, up to 1.5 s.
+        /// The shortest time that a follower waits without a leader before it campaigns; at least 3
+        /// heartbeats. Measured delays extend it, up to 1.5 s.
         election_timeout_min: Duration = ms(150), wan ms(1000); ms(3) => secs(600);
-        /// And at most this long; the spread keeps two candidates apart.
+        /// The longest such wait. The timeout is drawn between the two, so that candidates rarely
+        /// split the vote.
         election_timeout_max: Duration = ms(300), wan ms(2000); ms(4) => secs(600);
         /// This node waits this much longer than the others before it campaigns, so that they are
         /// preferred as leaders. A node with a newer log or without rivals still wins.
         election_priority_delay: Duration = ms(0); ms(0) => secs(600);
-        /// How many millionths of its pace any node's clock may run fast or slow.
-        /// 0: no clock is trusted, and a confirmed read costs a round trip to a majority.
-        /// More: the leader answers by a lease. Then a clock beyond the bound, or one that jumps
-        /// or stops with a suspended machine, can make a read stale. A failed leader has no
-        /// successor before `election_timeout_min` is over. When you turn leases off or lower that
-        /// timeout, keep each node stopped for the old timeout.
+        /// The maximum drift of any node's clock, in parts per million. With 0 no clock is trusted,
+        /// and a linearizable read costs a round trip to a majority. Above 0 the leader answers
+        /// reads under a lease. Then a clock that drifts more, jumps, or stops with a suspended
+        /// machine can cause a stale read, and a failed leader is not replaced before
+        /// `election_timeout_min` has passed. When you turn leases off or lower that timeout, keep
+        /// each node stopped for the old timeout.
         lease_drift_ppm: u32 = 0; 0 => 200_000;
         /// While each write follows the last one within this time, a new commit index waits up to
         /// this long for the next append, which saves a message for each follower. Followers apply
@@ -127,20 +127,22 @@ settings! {
         entries_per_append_max: usize = 512; 1 => 65_536;
         /// Payload bytes in one message (one entry may exceed it alone).
         bytes_per_append_max: usize = 48 * 1024; 1024 => 1 << 20;
-        /// Unanswered messages per follower, with entries or parts of a snapshot. A long one
-        /// counts as several, so that they fit into `transport.queue_bytes_max`.
+        /// The number of unacknowledged messages with entries or snapshot parts per follower. A
+        /// long message counts as several, so that all of them fit into
+        /// `transport.queue_bytes_max`.
         appends_in_flight_max: usize = 64; 1 => 4096;
-        /// Entries that are proposed but not committed; beyond that proposals are refused. Internal
-        /// proposals, such as the grant of a role, may use as many again.
+        /// The maximum number of uncommitted entries; further proposals are refused. Internal
+        /// proposals, such as the grant of a role, have twice this limit.
         uncommitted_max: usize = 4096; 1 => 4096;
-        /// The same for their bytes; while nothing waits one entry may exceed it alone. More lets a
-        /// burst through, and costs a leader memory and disk while its majority is slow or gone.
-        /// Below 16 KiB sessions move slowly, because an entry places only a few buckets.
+        /// The maximum size of all uncommitted entries; one entry may exceed it while no other is
+        /// uncommitted. A higher limit admits larger bursts, and costs a leader memory and disk
+        /// while its majority is slow or unreachable. Below 16 KiB sessions move slowly, because an
+        /// entry places only a few buckets.
         uncommitted_bytes_max: usize = 8 << 20; 256 => 1 << 30;
-        /// After this many bytes of committed entries, and no fewer than the last snapshot has, the
-        /// state is written down and the log before it dropped; most nodes wait for up to 7 eighths
-        /// more, so that not all write at once. Fewer bytes cost more writing, more cost memory,
-        /// disk and time to start.
+        /// A node takes a snapshot and compacts its log after this many bytes of committed entries,
+        /// or after the size of its last snapshot if that is larger. Most nodes wait up to 7/8
+        /// longer, so that not all write at once. A lower value costs more disk writes; a higher
+        /// one costs memory, disk space and startup time.
         snapshot_bytes: usize = 4 << 20; 256 => 1 << 30;
     }
 }
@@ -152,34 +154,35 @@ pub enum Role {
     Learner,
     /// Follows, or waits for a leader.
     Follower,
-    /// Asks whether an election could be won.
+    /// Asks for pre-votes, to learn whether it could win an election.
     PreCandidate,
     /// Asks for votes.
     Candidate,
-    /// Takes proposals, and replicates its log to all others.
+    /// Accepts proposals, and replicates its log to all other nodes.
     Leader,
 }
 
-/// What Raft receives.
+/// An input of [`Raft::step`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Time has passed.
     Tick,
-    /// A message; also this node's own promises, coming back once they are durable.
+    /// A message from a peer, or one of this node's promises to itself that has become durable.
     Received {
         /// The authenticated sender, or this node.
         from: NodeId,
-        /// What it says.
+        /// The decoded message.
         message: Message,
     },
-    /// Append commands, in this order; only a leader can. Together they cost one record and one
-    /// message per follower, as far as these may be that long.
+    /// Append commands, in this order; only a leader can. They share one record and one message per
+    /// follower, up to the size limits of those.
     Propose {
         /// The encoded commands, one for each entry.
         data: Vec<Payload>,
     },
-    /// Append an internal command of the cluster: it has room that writes may not use. No other
-    /// proposal may change a role, since a lease need not wait for those.
+    /// Append an internal command of the cluster, which has a higher backlog limit than writes.
+    /// Only internal commands may change a role, since a lease renewal need not wait for other
+    /// entries.
     ProposeInternal {
         /// The encoded command.
         data: Payload,
@@ -191,16 +194,16 @@ pub enum Input {
         /// The command that asks for it; both entries of the change carry it.
         data: Payload,
     },
-    /// The same, also if no majority of the new voters is reached.
+    /// Like `Change`, even if no majority of the new voters is reachable.
     ForceChange {
         /// The voters to add and to remove.
         change: VoterChange,
         /// As in `Change`.
         data: Payload,
     },
-    /// Read what was acknowledged up to now. The leader is asked, if another node leads.
+    /// Confirm a linearizable read. A node that does not lead asks the leader for the read index.
     Read {
-        /// Under which the answer comes.
+        /// Identifies the read in [`Output::Readable`] or [`Output::ReadRefused`].
         ticket: Ticket,
     },
     /// Transfer leadership to this voter, or to the most up-to-date one.
@@ -219,33 +222,32 @@ pub enum Input {
     TakeSnapshot,
     /// The state as of `index`, which [`Output::SnapshotDue`] asked for.
     Compact {
-        /// The last entry it holds the effect of.
+        /// The last entry applied to the state.
         index: LogIndex,
         /// The encoded state, which becomes the snapshot.
         state: Payload,
     },
-    /// That state is too large for a snapshot. The next one is due after as many bytes of entries
-    /// again.
+    /// The state that [`Output::SnapshotDue`] asked for is too large for a snapshot. Raft asks
+    /// again after at least 16 MiB of further entries.
     SnapshotRefused,
-    /// A snapshot that [`Output::Assembled`] offered holds a state that can be read.
+    /// Install a snapshot from [`Output::Assembled`]: the node has checked that its state decodes.
     Install {
         /// The leader that sent it, and gets the acknowledgement.
         from: NodeId,
-        /// In which message its last part came.
+        /// The round of the message that carried its last part.
         round: u64,
         /// The snapshot that replaces the log.
         snapshot: Snapshot,
     },
-    /// The own disk has confirmed nothing for too long: a leader transfers leadership, or steps
+    /// The local disk has completed no write for too long: a leader transfers leadership, or steps
     /// down.
     DiskStalled,
-    /// A sync of the own disk has taken this long, so an election needs more time.
+    /// A sync of the local disk took this long, so an election needs more time.
     SlowSync(Duration),
     /// This node is a witness: it votes without holding data of the application, so it should not
     /// lead.
     Witness,
-    /// Whether this node is to leave the cluster: it votes until its vote is handed over, and
-    /// should not lead.
+    /// Whether this node is leaving the cluster: it votes until it is demoted, and should not lead.
     Leaving(bool),
     /// Whether this node drains before it is stopped: it keeps its vote, and should not lead.
     Draining(bool),
@@ -254,7 +256,8 @@ pub enum Input {
         /// The index of that entry.
         at: LogIndex,
     },
-    /// The host joins the cluster through this node: an empty log takes its word for who votes.
+    /// The host joins the cluster through this member. While the log is empty, this node trusts
+    /// that member to confirm voters.
     Introduced {
         /// The member that the host chose to join through.
         by: NodeId,
@@ -264,7 +267,8 @@ pub enum Input {
         /// The member that rejects this node.
         node: NodeId,
     },
-    /// A member says that its cluster has removed this node: a new log bootstraps no other one.
+    /// A member reports that its cluster has removed this node, which therefore must not bootstrap
+    /// another cluster from a new log.
     RemovalReported {
         /// The member that rejects this node as removed.
         by: NodeId,
@@ -279,23 +283,24 @@ pub enum Input {
         /// The member to connect to.
         node: NodeId,
     },
-    /// A node is declared dead or its connection broke. A hint: it may shorten the wait before a
-    /// pre-vote, and lets this node answer others' pre-votes as if the leader were silent; it never
-    /// lengthens anything.
+    /// A node is declared dead or its connection broke. This is a hint: it may shorten the wait
+    /// before a pre-vote, and lets this node answer pre-votes as if the leader were silent. It
+    /// never extends a timeout.
     PeerDown {
         /// The node that is dead or disconnected.
         node: NodeId,
-        /// True when the failure detector has a verdict: a learner is no longer replicated to.
+        /// True when the failure detector has declared it dead: the leader then stops replicating
+        /// to a learner.
         dead: bool,
     },
-    /// Nobody listens at a node's address. A hint that shortens the wait after `PeerDown`.
+    /// A node's address refuses connections. This hint shortens the wait after `PeerDown`.
     ConnectionRefused {
         /// The node that was dialled.
         node: NodeId,
     },
 }
 
-/// What Raft wants done, and the facts it has established.
+/// An output of [`Raft::step`]: an action for the node to perform, or a change of Raft's state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
     /// Send now; may be lost.
@@ -305,8 +310,8 @@ pub enum Output {
         /// The transport does not retransmit it.
         message: Message,
     },
-    /// Send once everything persisted so far is durable. Also to itself: its own vote, its own
-    /// acknowledgement.
+    /// Send once everything persisted so far is durable. A node also sends its own vote and
+    /// acknowledgement to itself in this way.
     Promise {
         /// Another node, or this one.
         to: NodeId,
@@ -318,19 +323,20 @@ pub enum Output {
     /// All entries up to this one are committed, and are in the log (`Raft::entry`). After a
     /// restart they are reported again, from the snapshot on.
     Committed {
-        /// The last one.
+        /// The new commit index.
         up_to: LogIndex,
     },
-    /// A snapshot is due of the state as of this entry, the last one reported as committed.
+    /// Asks for a snapshot of the state as of this entry, the last one reported as committed.
     SnapshotDue {
-        /// The last entry whose effect the snapshot must hold.
+        /// The last entry that the snapshot must cover.
         index: LogIndex,
     },
-    /// A leader's snapshot has arrived whole. If its state can be read, it is to be installed.
+    /// A leader's snapshot has arrived completely. If its state decodes, the node answers with
+    /// [`Input::Install`].
     Assembled {
         /// The leader that sent it.
         from: NodeId,
-        /// In which message its last part came.
+        /// The round of the message that carried its last part.
         round: u64,
         /// Its length and checksum are verified; its contents are not.
         snapshot: Snapshot,
@@ -342,18 +348,18 @@ pub enum Output {
         /// Tells the proposer whether to repeat it or to give up.
         why: Rejection,
     },
-    /// A read may be answered from what is committed up to `index`, or later.
+    /// A read may be answered from a state that has applied at least the entry at `index`.
     Readable {
         /// The ticket of the [`Input::Read`].
         ticket: Ticket,
-        /// What it must see.
+        /// The read index.
         index: LogIndex,
     },
     /// A read is not confirmed.
     ReadRefused {
         /// The ticket of the [`Input::Read`].
         ticket: Ticket,
-        /// What prevented the confirmation. The host may repeat the read.
+        /// Why it is not confirmed. The host may repeat the read.
         why: Unconfirmed,
     },
     /// The voters are not changed.
@@ -363,17 +369,17 @@ pub enum Output {
         /// The condition that the change does not meet.
         why: ChangeRefused,
     },
-    /// As leader: a follower is to leave the cluster, or stays after all.
+    /// As leader: a follower has begun or cancelled leaving the cluster.
     LeavingChanged,
-    /// Other voters are in force, as of the end of the log.
+    /// The voters have changed: this is the last configuration in the log.
     Voters(Voters),
-    /// This node is rebuilding and knows a leader: it must be demoted before it can go on. Repeated
-    /// until [`Input::Demoted`].
+    /// This node is rebuilding and knows a leader: it must be demoted before it can continue.
+    /// Repeated until [`Input::Demoted`].
     DemotionNeeded {
         /// Makes the demotion take effect once.
         token: u64,
     },
-    /// How an asked-for transfer ended.
+    /// The result of an [`Input::Transfer`].
     Transferred(Result<NodeId, TransferRefused>),
     /// Role, term or known leader changed.
     Changed(SoftState),
@@ -384,19 +390,20 @@ pub enum Output {
 /// Why a proposal is not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rejection {
-    /// This node does not lead, is handing over, or has committed nothing of its term yet.
+    /// This node does not lead, is transferring leadership, or has committed nothing of its term
+    /// yet.
     NotLeading,
-    /// Too much waits to be committed.
+    /// The limit on uncommitted entries or bytes is reached.
     Backlog,
     /// The leader first probes learners that are to become voters, since an idle learner answers
     /// rarely. Propose the change again.
     LearnerNotReady,
-    /// The new voters need one that catches up, has just lost its connection, or has stored no
-    /// recent entry. Propose the change again.
+    /// A majority of the new voters needs a voter that is still catching up, has just lost its
+    /// connection, or has stored no recent entry. Propose the change again.
     VoterNotReady,
 }
 
-/// The volatile state that others need to know: term, role and leader.
+/// The volatile state that other subsystems need to know: term, role and leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SoftState {
     /// The current term.
@@ -407,7 +414,7 @@ pub struct SoftState {
     pub leader: Option<NodeId>,
 }
 
-/// The consensus machine of one node.
+/// The Raft state machine of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Raft {
     config: Config,
@@ -427,7 +434,7 @@ pub struct Raft {
     assembly: Option<Assembly>,
     compaction: Compaction,
     commit: LogIndex,
-    /// The highest commit index that the latest leader has named.
+    /// The highest commit index that the latest leader has sent.
     leader_commit: LogIndex,
     /// As leader: the bytes of the entries above the commit index.
     uncommitted_bytes: usize,
@@ -435,7 +442,7 @@ pub struct Raft {
     leader: Option<NodeId>,
     /// When the last message of the leader arrived; `None` while the leader counts as down.
     last_contact: Option<Time>,
-    /// With leases: until when this node elects nobody.
+    /// With leases: until when this node grants no vote.
     no_vote_until: Option<Time>,
     election: Timer,
     history: ElectionHistory,
@@ -445,10 +452,10 @@ pub struct Raft {
     reachable: IdSet<NodeId>,
     /// Other known nodes: the leader connects to them one by one.
     unconnected: IdSet<NodeId>,
-    /// Two reasons why this node should not lead. [`Members`] knows those of the others.
+    /// Two reasons why this node should not lead. [`Members`] reports them for other nodes.
     is_witness: bool,
     is_draining: bool,
-    /// Whether this node is to leave the cluster; as leader, also which followers are.
+    /// The nodes that are leaving the cluster: this node and, on a leader, its followers.
     leaving: BTreeSet<NodeId>,
     /// What the last [`Output::Changed`] reported.
     announced: SoftState,
@@ -458,7 +465,7 @@ pub struct Raft {
     /// Set while the log is new, and the node does not know yet whether this is its first start or
     /// it has lost its disk.
     bootstrap: Option<Bootstrap>,
-    /// Those that bootstrapped the cluster, if this node was one of them: see
+    /// The voters that bootstrapped the cluster, if this node was one of them: see
     /// [`Record::Bootstrapped`].
     initial_voters: BTreeMap<NodeId, Option<u64>>,
     /// Whether a voter that has lost its disk requests its demotion without an operator.
@@ -494,8 +501,8 @@ impl RaftState {
 }
 
 impl Raft {
-    /// Continues from what is durable. `voters` are those of a log that never changed them; a node
-    /// outside is a learner.
+    /// Restores Raft from its durable state. `voters` applies only if that state names no voters. A
+    /// node that is not a voter starts as a learner.
     #[must_use]
     pub fn recover(
         config: Config,
@@ -616,7 +623,7 @@ impl Raft {
         mem::swap(&mut self.out, out);
     }
 
-    /// When to be stepped next.
+    /// When the next [`Input::Tick`] is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         let mut first = self.election.deadline(Wake::Election);
@@ -656,13 +663,14 @@ impl Raft {
         all.filter(|it| !self.voters.contains(*it)).collect()
     }
 
-    /// Who is to leave the cluster, as far as this node or its followers said so.
+    /// The nodes known to be leaving the cluster: this node and, on a leader, its followers.
     #[must_use]
     pub const fn leaving(&self) -> &BTreeSet<NodeId> {
         &self.leaving
     }
 
-    /// When this node last heard from its leader; `None` once that counts as down.
+    /// When this node last received a message from its leader; `None` once the leader counts as
+    /// down.
     #[must_use]
     pub const fn last_contact(&self) -> Option<Time> {
         self.last_contact
@@ -678,8 +686,8 @@ impl Raft {
     }
 
     /// Whether this node, as the leader, replicates to a voter: the voter holds the log up to
-    /// `index`, and has acknowledged a message within an election timeout. One whose disk stalls
-    /// acknowledges nothing.
+    /// `index`, and has acknowledged a message within an election timeout. A voter with a stalled
+    /// disk acknowledges nothing.
     #[must_use]
     pub fn replicates_to(&self, now: Time, node: NodeId, index: LogIndex) -> bool {
         let RaftState::Leader(state) = &self.state else {
@@ -712,7 +720,7 @@ impl Raft {
         self.commit
     }
 
-    /// The last entry known to be committed, whether it is here yet or not.
+    /// The last entry known to be committed, even if this log does not hold it yet.
     #[must_use]
     pub fn known_commit(&self) -> LogIndex {
         self.commit.max(self.leader_commit)
@@ -724,13 +732,13 @@ impl Raft {
         self.snapshot.as_ref()
     }
 
-    /// The last entry that is not kept; 0 if all are.
+    /// The index of the last compacted entry; 0 if there is none.
     #[must_use]
     pub fn base(&self) -> LogIndex {
         self.log.base()
     }
 
-    /// The entry at `index`, if it is kept.
+    /// The entry at `index`, if it is in the log and not compacted.
     #[must_use]
     pub fn entry(&self, index: LogIndex) -> Option<&Entry> {
         self.log.entry(index)
@@ -752,7 +760,7 @@ impl Raft {
     /// whether a message of the leader arrived within it, since a leader without a majority steps
     /// down. A learner gets only some heartbeats, so it waits for two of them in addition: one may
     /// be lost with a connection. With a heartbeat every 50 ms and `learner_heartbeat_divisor` of
-    /// 20 a learner that is cut off says no after 2.3 s.
+    /// 20 a learner that is cut off returns false after 2.3 s.
     #[must_use]
     pub fn has_quorum(&self, now: Time) -> bool {
         let mut timeout = self.extended(now, self.config.election_timeout_max);

@@ -19,20 +19,20 @@ pub enum Notice {
         from: Role,
         /// The role that it has now.
         to: Role,
-        /// In which term.
+        /// The term after the change.
         term: Term,
         /// What caused the change of role.
         cause: Cause,
     },
     /// An election failed and is repeated. Reported for the 1st, 2nd, 4th, … failure in a row.
     ElectionRepeated {
-        /// The term it was for.
+        /// The term of the failed election.
         term: Term,
-        /// Attempts in a row that came to nothing.
+        /// The number of consecutive failed attempts.
         attempts: u32,
-        /// Voters that were for it, this node included.
+        /// Voters that granted their vote, this node included.
         granted: u32,
-        /// Voters that were against it; the others did not answer.
+        /// Voters that refused it; the others did not answer.
         refused: u32,
     },
     /// The leader transfers leadership; [`Notice::TransferEnded`] reports the outcome.
@@ -46,7 +46,7 @@ pub enum Notice {
     TransferEnded {
         /// The transfer target.
         to: NodeId,
-        /// Why it did not.
+        /// Success, or the reason for the failure.
         outcome: Result<(), TransferRefused>,
     },
     /// The log has removed this leader from the voters, and it steps down.
@@ -56,24 +56,24 @@ pub enum Notice {
     },
     /// This node took a snapshot, which replaces the log up to `index`.
     SnapshotTaken {
-        /// The last entry it holds the effect of.
+        /// The last entry that the snapshot covers.
         index: LogIndex,
-        /// Bytes of it.
+        /// The size of the snapshot in bytes.
         bytes: u64,
     },
-    /// The leader's state took the place of a log that lagged too far behind.
+    /// The leader's snapshot replaced a log that lagged too far behind.
     SnapshotInstalled {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
-        /// The last entry it holds the effect of.
+        /// The last entry that the snapshot covers.
         index: LogIndex,
-        /// Bytes of it.
+        /// The size of the snapshot in bytes.
         bytes: u64,
     },
     /// The disk of this node was lost: it asks the cluster to demote it, and takes no part
     /// before that.
     Rebuilding {
-        /// Who leads.
+        /// The leader that it asks.
         leader: NodeId,
     },
     /// This node, whose disk was lost, has been rebuilt: it may vote again if the log makes it a
@@ -84,11 +84,11 @@ pub enum Notice {
     },
     /// All initial voters run and none has seen a cluster: this node takes part from now on.
     Bootstrapped,
-    /// This node takes no part in decisions yet.
+    /// This node takes no part in consensus yet.
     Waiting(Waiting),
     /// A message broke a rule; it was ignored.
     PeerFault {
-        /// Who sent it.
+        /// The sender.
         from: NodeId,
         /// What was wrong.
         fault: PeerFault,
@@ -104,13 +104,13 @@ pub enum Cause {
     LeaderDown,
     /// The leader stepped down and notified its voters.
     LeaderSteppedDown,
-    /// A majority would vote.
+    /// A majority granted the pre-vote.
     PreVotesWon,
-    /// A majority voted.
+    /// A majority granted the vote.
     VotesWon,
-    /// A majority refused, or the time was over.
+    /// A majority refused, or the election timed out.
     ElectionLost,
-    /// Someone is in a higher term.
+    /// Another node is in a higher term.
     HigherTerm(Term),
     /// Another node leads this term.
     LeaderFound(NodeId),
@@ -118,7 +118,7 @@ pub enum Cause {
     QuorumLost,
     /// The leader transferred leadership to this node.
     LeadershipTransferred,
-    /// The own disk confirms no writes, and nobody could take over.
+    /// The local disk has stalled, and no voter could take over.
     DiskStalled,
     /// The cluster was just bootstrapped.
     Bootstrapped,
@@ -128,23 +128,23 @@ pub enum Cause {
     VoterRemoved,
 }
 
-/// Why a leader hands over.
+/// Why a leader transfers leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum TransferCause {
     /// The host asked for it.
     Asked,
-    /// The own disk confirms no writes.
+    /// The local disk has stalled.
     DiskStalled,
-    /// This node is a witness: it led because nobody else could.
+    /// This node is a witness: it led because no other voter could.
     Witness,
-    /// This node is to leave the cluster.
+    /// This node is leaving the cluster.
     Leaving,
-    /// This node is to be stopped, and keeps its vote.
+    /// This node is draining before it stops, and keeps its vote.
     Draining,
 }
 
-/// Why leadership is not handed over.
+/// Why a leadership transfer is refused or fails.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Error,
 )]
@@ -153,7 +153,7 @@ pub enum TransferRefused {
     /// This node does not lead.
     #[error(fmt = fmt_not_leader)]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// The node leads already.
@@ -162,14 +162,14 @@ pub enum TransferRefused {
     /// The node replicates, but has no vote.
     #[error("that node is a learner; make it a voter first")]
     Learner,
-    /// No voter has this number: it was removed, or never was one.
-    #[error("no voter has that number")]
+    /// No voter has this id: it was removed, or never was one.
+    #[error("no voter has that id")]
     Unknown,
     /// No other voter is reachable.
     #[error("no other voter answers")]
     NoReachableVoter,
     /// An earlier transfer is under way.
-    #[error("leadership is on its way to {to} already")]
+    #[error("a leadership transfer to {to} is already in progress")]
     Pending {
         /// The target of that transfer.
         to: NodeId,
@@ -180,9 +180,10 @@ pub enum TransferRefused {
     /// Another node became leader meanwhile.
     #[error("another node was elected meanwhile")]
     Deposed,
-    /// The node is a witness, drains or is to leave: it votes, and does not lead while another can.
+    /// The node is a witness, is draining or is leaving: it votes, and does not lead while another
+    /// can.
     #[error(
-        "that node votes and does not lead, since it is a witness, drains or leaves; name another"
+        "that node should not lead: it is a witness, is draining or is leaving; name another voter"
     )]
     Witness,
 }
@@ -197,11 +198,11 @@ fn fmt_not_leader(leader: &Option<NodeId>, f: &mut fmt::Formatter<'_>) -> fmt::R
 /// What a peer did wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PeerFault {
-    /// Entries that do not follow each other, or voters that cannot decide.
+    /// Entries that do not follow each other, or an empty set of voters.
     GapInEntries,
     /// A claim to hold entries this leader never sent.
     ImpossibleMatch,
-    /// A snapshot that cannot exist, or whose bytes are not those its checksum was made of.
+    /// A snapshot with invalid metadata or a wrong checksum.
     WrongSnapshot,
     /// A second leader in one term, or an attempt to overwrite a committed entry.
     ConflictingLeader,
@@ -223,7 +224,7 @@ metrics! {
         leadership_transfers: Counter in Raft,
         /// Elections in which this node was a candidate.
         elections_started: Counter in Raft,
-        /// Elections started because a leader handed over.
+        /// Elections started by a leadership transfer.
         elections_by_transfer: Counter in Raft,
         /// Times this node asked whether it could win an election.
         pre_votes_started: Counter in Raft,
@@ -235,11 +236,12 @@ metrics! {
         entries_committed: Counter in Raft,
         /// Appends of this leader that a follower refused because its log did not match.
         entries_conflicting: Counter in Raft,
-        /// Proposals that found no room in the log.
+        /// Proposals rejected because too many entries or bytes were uncommitted.
         entries_rejected: Counter in Raft,
         /// Linearizable reads answered under the leader's lease.
         reads_by_lease: Counter in Raft,
-        /// Linearizable reads, and renewals of role leases, that asked another node as the leader.
+        /// Linearizable reads, and renewals of role leases, for which this node asked the leader
+        /// for a read index.
         reads_by_leader: Counter in Raft,
         /// Snapshots taken.
         snapshots_taken: Counter in Raft,

@@ -43,19 +43,19 @@ pub(super) struct Progress {
     in_flight: VecDeque<LogIndex>,
     /// The highest index that any message claimed or carried: no honest answer exceeds it.
     pub(super) sent: LogIndex,
-    /// The first round after the last step back.
+    /// The first round after `next` was last moved back.
     probe_round: u64,
     /// The last round that was sent when `matched` rose. A conflict from a later round means that
     /// the follower has lost its log.
     match_round: u64,
     /// The round of the last long message, until the follower has received it. Round 0 stands for
-    /// those that earlier terms may have left in the connection.
+    /// long messages that earlier terms may have left in the connection.
     pub(super) long_round: Option<u64>,
     /// When it last answered, unless it waited for its disk then.
     pub(super) last_contact: Option<Time>,
-    /// When it last said that it waits for its disk.
+    /// When it last reported that it waits for its disk.
     pub(super) syncing_at: Option<Time>,
-    /// When it first said so after its last answer.
+    /// When it first reported that after its last answer.
     syncing_since: Option<Time>,
     /// Until then its disk counts as slow.
     pub(super) disk_slow_until: Time,
@@ -63,7 +63,8 @@ pub(super) struct Progress {
     pub(super) is_disconnected: bool,
     /// The highest round it answered.
     pub(super) answered: u64,
-    /// The highest round after which it elects nobody for as long as this leader's lease needs.
+    /// The highest round after which it withholds its vote for as long as this leader's lease
+    /// needs.
     pub(super) lease_round: u64,
     /// The last commit index sent to it.
     pub(super) commit_sent: LogIndex,
@@ -104,12 +105,12 @@ impl Progress {
         !matches!(self.state, ProgressState::Replicate)
     }
 
-    /// Whether nothing that carries entries is on its way.
+    /// Whether the follower is not catching up, and no entries are in flight to it.
     pub(super) fn is_idle(&self) -> bool {
         !self.is_catching_up() && self.in_flight.is_empty()
     }
 
-    /// The node follows in this round, and its answer waits for its disk.
+    /// The follower has received this round, and its acknowledgement waits for its disk.
     pub(super) fn on_syncing(&mut self, now: Time, round: u64) {
         self.syncing_at = Some(now);
         if now.since(*self.syncing_since.get_or_insert(now)) >= SLOW_SYNC {
@@ -127,7 +128,7 @@ impl Progress {
         self.answered = self.answered.max(round);
     }
 
-    /// The node answered this round with what its log holds.
+    /// The node answered this round with the state of its log.
     pub(super) fn on_answer(&mut self, now: Time, round: u64) {
         self.last_contact = Some(now);
         self.syncing_since = None;
@@ -146,7 +147,7 @@ impl Progress {
         self.is_idle() && self.commit_sent < commit.min(self.matched)
     }
 
-    /// An append went out that ends at `last` and carries `commit`. It takes `slots` of the
+    /// The leader sent an append that ends at `last` and carries `commit`. It takes `slots` of the
     /// window, none without entries.
     pub(super) fn on_sent(&mut self, last: LogIndex, slots: usize, commit: LogIndex) {
         self.commit_sent = self.commit_sent.max(commit);
@@ -157,7 +158,8 @@ impl Progress {
         }
     }
 
-    /// The follower holds everything up to `index`. `round_last` is the last round sent to anyone.
+    /// The follower holds everything up to `index`. `round_last` is the last round sent to any
+    /// follower.
     pub(super) fn on_matched(&mut self, round: u64, index: LogIndex, round_last: u64) {
         if index > self.matched {
             self.matched = index;
@@ -177,7 +179,7 @@ impl Progress {
         }
     }
 
-    /// The next entry is no longer kept: what it needs is this snapshot.
+    /// The follower's next entry is compacted, so it needs this snapshot.
     pub(super) fn begin_snapshot(&mut self, snapshot: &Snapshot, round_last: u64) {
         let transfer = self.snapshot_transfer();
         if transfer.is_some_and(|it| !it.can_switch_to(snapshot)) {
@@ -188,7 +190,7 @@ impl Progress {
         self.state = ProgressState::Snapshot(SnapshotTransfer::of(snapshot));
     }
 
-    /// The snapshot on its way to the follower, if there is one.
+    /// The snapshot transfer to the follower, if there is one.
     pub(super) fn snapshot_transfer(&mut self) -> Option<&mut SnapshotTransfer> {
         match &mut self.state {
             ProgressState::Snapshot(transfer) => Some(transfer),
@@ -219,8 +221,8 @@ impl Progress {
         !was_probed || was_next != self.next
     }
 
-    /// Nothing that is on its way may be relied on. A dead follower counts for no majority, however
-    /// recently it answered.
+    /// The connection is down, so messages in flight may be lost. A dead follower counts for no
+    /// majority, however recently it answered.
     pub(super) fn on_down(&mut self, round_last: u64, dead: bool) {
         self.is_disconnected = true;
         self.long_round = None;
@@ -228,7 +230,7 @@ impl Progress {
         match &mut self.state {
             ProgressState::Probe => {}
             ProgressState::Replicate => self.probe_from(self.matched.next(), round_last),
-            // The follower must say again what it holds.
+            // The follower must report its offset again.
             ProgressState::Snapshot(transfer) => transfer.is_offset_known = false,
         }
     }
@@ -241,23 +243,23 @@ impl Progress {
     }
 }
 
-/// A snapshot on its way to one follower.
+/// The transfer of a snapshot to one follower.
 ///
 /// Its parts have the same window as appends. With a smaller one the log could outrun every
 /// snapshot, although the follower could keep up with the log itself.
 ///
 /// The follower accepts parts only in order, and answers with the bytes that it holds, so a later
-/// answer reveals a lost part. A transfer that has begun goes on when the leader takes a newer
+/// answer reveals a lost part. A transfer that has begun continues when the leader takes a newer
 /// snapshot. Otherwise a slow one would never end.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct SnapshotTransfer {
     snapshot: Snapshot,
     held: u64,
-    /// Bytes sent; at least what is held.
+    /// Bytes sent; at least `held`.
     sent: u64,
-    /// The last message with bytes.
+    /// The round of the last message with bytes.
     round: u64,
-    /// The follower has said what it holds, over this connection.
+    /// The follower has reported its offset over this connection.
     is_offset_known: bool,
 }
 
@@ -276,23 +278,23 @@ impl SnapshotTransfer {
         self.snapshot.meta().index
     }
 
-    /// Whether this is another snapshot, of which nothing has arrived or is on its way.
+    /// Whether `snapshot` is a different one, and no byte of the current one is held or in flight.
     pub(super) fn can_switch_to(&self, snapshot: &Snapshot) -> bool {
         self.sent == 0 && self.index() != snapshot.meta().index
     }
 
-    /// Carries nothing: the answer tells how much has arrived.
+    /// An empty part, whose answer reports how much has arrived.
     pub(super) fn snapshot_probe(&self) -> SnapshotPart {
         self.snapshot.part(self.held, 0)
     }
 
-    /// False if more is claimed than there is.
+    /// Records the follower's offset. False if it exceeds the length of the snapshot.
     pub(super) fn on_held(&mut self, round: u64, held: u64) -> bool {
         if held > self.snapshot.meta().len {
             return false;
         }
         if round > self.round || !self.is_offset_known {
-            // Asked after everything was sent: what is not there by now is lost.
+            // This answers a message sent after all parts so far, so any missing part is lost.
             (self.held, self.sent) = (held, held);
         } else {
             self.held = self.held.max(held);

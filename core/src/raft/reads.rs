@@ -1,9 +1,10 @@
-//! Reads that see everything acknowledged before they were asked for (ReadIndex, Raft thesis §6.4).
+//! Linearizable reads, which see all writes acknowledged before they began (ReadIndex, Raft thesis
+//! §6.4).
 //!
 //! A leader that has committed an entry of its own term knows the latest commit index, but not that
-//! it still leads. So it notes that index as the read index, asks the others, and answers when a
-//! majority has answered a message that was sent after the read came. Any other node asks the
-//! leader for the read index ([`PendingReads`]).
+//! it still leads. So it notes that index as the read index, sends a heartbeat, and answers when a
+//! majority has acknowledged a message that was sent after the read arrived. Any other node asks
+//! the leader for the read index ([`PendingReads`]).
 //!
 //! Example: n1 leads n2 and n3. Its commit index is 40, and its last message had the round 17.
 //!
@@ -15,14 +16,15 @@
 //!
 //! Invariants:
 //!
-//! * I1. An answer names the round of its message, and rounds grow. So an answer that was on its
-//!   way when the read came confirms nothing.
+//! * I1. An answer names the round of its message, and rounds grow. So an answer that was in flight
+//!   when the read arrived confirms nothing.
 //! * I2. Each read is answered once: with its index, or with a refusal when the leader steps down
-//!   or, after [`READ_TIMEOUT_FACTOR`] election timeouts, at the next quorum check: a majority
-//!   that answers need not be able to write, and then the leader's first entry is not committed.
+//!   or, after [`READ_TIMEOUT_FACTOR`] election timeouts, at the next quorum check. The timeout is
+//!   needed because a majority may answer but be unable to write, so that the leader's first entry
+//!   is never committed.
 //! * I3. The lease of a role depends only on internal entries. So a node that is receiving long
-//!   entries need not wait for later ones: a burst of writes would otherwise end its lease. One
-//!   that lags by 200 to 400 heartbeats does lose it, since its host may need the log.
+//!   entries need not wait for later ones: a burst of writes would otherwise end its lease. A node
+//!   that lags by 200 to 400 heartbeats does lose its lease, since its host may need the log.
 //!
 //! A read costs a round trip and depends on no clock, unless the host trusts its clocks: then the
 //! leader answers by a lease. Concurrent reads share the round trip: a read sets the leader's
@@ -43,17 +45,18 @@ use crate::time::{Deadline, Time, Wake};
 /// Reads that may wait at a time. Beyond that, each node can still renew the lease of its roles.
 const READS_MAX: usize = 4096;
 
-/// A read waits this many times the longest election timeout; at the leader up to one time more,
+/// A read waits this many times the longest election timeout; at the leader up to one timeout more,
 /// and longer at a follower behind a backlog.
 const READ_TIMEOUT_FACTOR: u32 = 4;
 
-/// The holder of a role may lag by this many heartbeat intervals, and not by twice as many.
+/// The holder of a role keeps its lease if it lags by this many heartbeat intervals, and loses it
+/// at twice as many.
 const HOLDER_LAG_HEARTBEATS: u64 = 200;
 
 /// Why a read is not confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Unconfirmed {
-    /// Nobody is known to lead.
+    /// No leader is known.
     #[error("no leader is known")]
     NoLeader,
     /// The leader changed or stepped down.
@@ -66,14 +69,13 @@ pub enum Unconfirmed {
     /// confirm this one in time.
     #[error("the leader could not confirm it")]
     ByLeader,
-    /// It was not confirmed in time, or what it must see was not applied here in time.
+    /// It was not confirmed in time, or its read index was not applied here in time.
     #[error("it took too long")]
     Late,
     /// Too many reads wait here.
     #[error("too many reads are waiting")]
     TooManyReads,
-    /// Another node leads, and may be asked only once the feature level that brings this is in
-    /// force.
+    /// Another node leads, and the feature level in force does not allow forwarded reads yet.
     #[error("the feature level in force lets only the leader answer")]
     Level,
 }
@@ -118,8 +120,8 @@ impl Reader {
 pub(super) struct Read {
     reader: Reader,
     came: Time,
-    /// The number of the last message sent before it came, and the read index then; `None` until
-    /// an entry of the leader's own term is committed.
+    /// The round of the last message sent before the read arrived, and the read index then; `None`
+    /// until an entry of the leader's own term is committed.
     asked: Option<(u64, LogIndex)>,
 }
 
@@ -190,7 +192,7 @@ impl Raft {
         self.commit
     }
 
-    /// The first entry of the term is committed: what waited for it is asked for now.
+    /// The first entry of the term is committed: starts to confirm the reads that waited for it.
     pub(super) fn confirm_waiting_reads(&mut self) {
         if self.has_committed_in_term()
             && let RaftState::Leader(state) = &mut self.state
@@ -225,7 +227,8 @@ impl Raft {
 }
 
 impl LeaderState {
-    /// Called at each heartbeat: a renewal also needs what was committed long ago (I3).
+    /// Called at each heartbeat: a renewal also needs the entries that were committed long ago
+    /// (I3).
     pub(super) fn advance_renewal_index(&mut self, commit: LogIndex) {
         if self.heartbeats.is_multiple_of(HOLDER_LAG_HEARTBEATS) {
             self.renewal_index = self.renewal_index.max(self.next_renewal_index);
@@ -251,36 +254,36 @@ impl LeaderState {
     }
 }
 
-/// Heartbeats a leader remembers; an older answer extends nothing.
+/// How many heartbeats a leader remembers; an answer to an older one does not extend the lease.
 pub(super) const HEARTBEATS_MAX: usize = 32;
 const MILLION: u64 = 1_000_000;
 
 /// The leader lease: reads without a round trip (Raft thesis §6.4.1), for hosts that trust their
 /// clocks.
 ///
-/// A voter in contact with a leader elects nobody else for `election_timeout_min`. So a leader
-/// whose heartbeat a majority has answered knows that nobody else leads for that long after it was
-/// *sent*, and answers reads from what is committed. `lease_drift_ppm` is how much any clock may
-/// run fast or slow; the lease is shorter by as much: two clocks that drift apart by twice the
-/// bound measure the same time.
+/// A voter in contact with a leader votes for no other node for `election_timeout_min`. So a leader
+/// whose heartbeat a majority has answered knows that no other node leads for that long after the
+/// heartbeat was *sent*, and answers reads at its commit index. `lease_drift_ppm` bounds the drift
+/// of each clock. The lease is shortened so that it also holds when the leader's clock is slow and
+/// a voter's is fast by that much.
 ///
 /// With leases on, a voter always keeps its promise:
 ///
-/// * L1. No vote, not even for itself, for this long after contact with any leader, also if a
-///   higher term or the failure detector made it forget which; and for this long after its start,
-///   since it may have had contact before.
+/// * L1. It grants no vote, not even to itself, for that long after contact with any leader, even
+///   if a higher term or the failure detector made it forget that leader. The same holds after its
+///   start, since it may have had contact before.
 /// * L2. Only a leader may release its voters, by a leadership transfer. From `TimeoutNow` on it
 ///   has no lease, since the message may arrive at any time.
 /// * L3. The lease starts when the leader sent the heartbeat that a quorum has acknowledged. A
 ///   joint configuration needs both majorities.
-/// * L4. Each answer says for how long its voter elects nobody. One with leases off, or with a
-///   shorter timeout than the leader's, does not count, so configurations may differ.
+/// * L4. Each answer states for how long its sender withholds its vote. A voter with leases off, or
+///   with a shorter timeout than the leader's, does not count, so configurations may differ.
 ///
 /// What breaks it: a clock beyond the bound, a clock that jumps, or a voter that restarts within
 /// one lease into a configuration that promises less.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Lease {
-    /// The last message before a heartbeat, and when the heartbeat went out.
+    /// For each recent heartbeat: the last round before it, and when it was sent.
     pub(super) heartbeats: VecDeque<(u64, Time)>,
     is_over: bool,
 }
@@ -307,7 +310,7 @@ impl Lease {
     }
 }
 
-/// For how long after a message of a leader a node elects nobody (L1).
+/// For how long after a message of a leader a node withholds its vote (L1).
 pub(super) fn withholds_votes_ms(config: &Config) -> u32 {
     match config.lease_drift_ppm {
         0 => 0,
@@ -339,21 +342,21 @@ impl Raft {
         begun.is_some_and(|begun| now < begun + span)
     }
 
-    /// Elects nobody for a while: a message of a leader arrived, or may have before this process
-    /// started (L1).
+    /// Withholds votes for `election_timeout_min`: a message of a leader arrived, or may have
+    /// before this process started (L1).
     pub(super) fn withhold_votes(&mut self, now: Time) {
         if self.config.lease_drift_ppm > 0 {
             self.no_vote_until = Some(now + self.config.election_timeout_min);
         }
     }
 
-    /// Whether a leader may count on this node to elect nobody.
+    /// Whether a leader may count on this node to grant no vote.
     pub(super) fn withholds_votes(&self, now: Time) -> bool {
         self.no_vote_until.is_some_and(|until| now < until)
     }
 }
 
-/// A read of this node that the leader was asked about.
+/// A local read for which this node has asked the leader for a read index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct PendingRead {
     ticket: Ticket,
@@ -364,7 +367,7 @@ struct PendingRead {
     /// A heartbeat has overtaken the entries that it waits for, since `due` was set (F4).
     is_behind_backlog: bool,
     purpose: ReadPurpose,
-    /// What it must see, once the leader has answered.
+    /// The read index, once the leader has answered.
     index: Option<LogIndex>,
 }
 
@@ -383,16 +386,18 @@ impl PendingRead {
 /// index, and answers from its own state when it has committed as much.
 ///
 /// * F1. A `ReadIndex` request has a number, and each boot of a node its own numbers, so an answer
-///   confirms the very read it was asked for: whatever leader gave it, it led after that read came.
+///   confirms only the read that it was requested for: its sender still led after that read
+///   arrived.
 /// * F2. Each read is answered once: with its index; or with a refusal when the leader refuses,
-///   when another one or nobody leads or the connection to it breaks before it has answered, or
-///   after `READ_TIMEOUT_FACTOR` election timeouts. What the leader has confirmed stays valid when
-///   it steps down.
-/// * F3. After a renewal that timed out, a node renews again only when a test has ended in time.
-///   The leader takes each request for a renewal as granted. So a node whose answers or entries
-///   all come too late would otherwise keep an exclusive role that it cannot serve.
-/// * F4. A confirmed read of the host waits on while entries or a snapshot are on their way, up to
-///   `wait_max`. A new read would get a later index, so at a steady lag none would succeed.
+///   when the leader changes, is no longer known or loses its connection before it has answered, or
+///   after `READ_TIMEOUT_FACTOR` election timeouts. A confirmed read index stays valid when the
+///   leader steps down.
+/// * F3. After a renewal that timed out, a node renews again only when a `RenewalTest` has
+///   completed in time. The leader treats each request for a renewal as granted. So a node whose
+///   answers or entries all come too late would otherwise keep an exclusive role that it cannot
+///   serve.
+/// * F4. A confirmed read of the host keeps waiting while entries or a snapshot are in flight, up
+///   to `wait_max`. A new read would get a later index, so at a steady lag none would succeed.
 ///
 /// Deliberately absent: a second request when no answer comes. The host repeats a refused read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -409,7 +414,7 @@ pub(super) struct PendingReads {
 }
 
 impl PendingReads {
-    /// A heartbeat shows that long messages of the leader are on their way (F4).
+    /// A heartbeat shows that long messages of the leader are in flight (F4).
     pub(super) fn on_backlog(&mut self) {
         for read in &mut self.open {
             read.is_behind_backlog = read.purpose == ReadPurpose::Read && read.index.is_some();
@@ -418,7 +423,7 @@ impl PendingReads {
 }
 
 impl Raft {
-    /// Lets a confirmed read wait this long in all for entries that are on their way (F4).
+    /// Lets a confirmed read wait this long in total for entries that are in flight (F4).
     pub(crate) fn set_read_wait_max(&mut self, wait: Duration) {
         self.pending_reads.wait_max = wait;
     }
@@ -499,7 +504,7 @@ impl Raft {
         });
     }
 
-    /// Refuses what has waited for too long (F2, F4).
+    /// Refuses the reads that have waited for too long (F2, F4).
     pub(super) fn expire_pending_reads(&mut self, now: Time) {
         while let Some(due) = self.pending_reads_deadline()
             && due.at <= now

@@ -1,20 +1,21 @@
-//! Replication (Raft thesis §3.5, §3.6): what a leader sends to its followers, what it makes of
-//! their answers, which proposals it accepts; then the follower's side.
+//! Replication (Raft thesis §3.5, §3.6): what a leader sends to its followers, how it handles their
+//! answers, which proposals it accepts; then the follower's side.
 //!
 //! A message carries entries and the commit index, and shows the leader is up. A heartbeat is a
-//! message without entries that claims everything sent before it, so its answer tells of any loss.
-//! When the commit index advances, followers with nothing in flight get it at once, the others with
-//! their next message, or once they have answered. A node that has forwarded one of those entries
-//! gets it at once, since its host waits. Nobody answers a message with only that index. While one
-//! write follows another, the next append replaces that message ([`CommitAnnouncement`]).
+//! message without entries whose `prev_index` is the last entry sent, so its answer reveals any
+//! loss. When the commit index advances, followers with nothing in flight get it at once, the
+//! others with their next message, or once they have answered. A node that has forwarded one of
+//! those entries gets it at once, since its host waits. Followers do not answer a message that
+//! carries only the commit index. While one write follows another, the next append replaces that
+//! message ([`CommitAnnouncement`]).
 //!
 //! An acknowledgement waits for the follower's disk. A heartbeat that arrives meanwhile is also
 //! answered at once, with `Syncing`. So reads do not wait for that disk, and the leader can tell a
 //! slow disk from a failed network.
 //!
-//! An entry of 1 MiB can take longer to arrive than an election timeout. While such a message is on
-//! its way, the leader also sends a [`Heartbeat`], which overtakes it in the connection. It
-//! confirms reads and carries the commit index, so a voter's read waits for no uncommitted entry.
+//! An entry of 1 MiB can take longer to arrive than an election timeout. While such a message is in
+//! flight, the leader also sends a [`Heartbeat`], which overtakes it in the connection. It confirms
+//! reads and carries the commit index, so a voter's read waits for no uncommitted entry.
 //!
 //! Voters get every heartbeat, because elections and leases depend on it. A learner with an
 //! up-to-date log needs only one in `learner_heartbeat_divisor`, or fewer where more than
@@ -57,7 +58,7 @@ use crate::voters::Voters;
 const LEARNERS_PER_HEARTBEAT: usize = 10;
 /// Heartbeats overtake appends with at least this many bytes of entries.
 const LONG_BYTES: usize = 4096;
-/// The longest time without a majority that delays can lead a leader to wait for.
+/// Measured delays extend the timeout of the quorum check up to this.
 const QUORUM_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// The state of a leader, for one term.
@@ -65,17 +66,17 @@ const QUORUM_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 pub(super) struct LeaderState {
     /// The number of the last message sent.
     pub(super) round: u64,
-    /// What the leader's own disk holds.
+    /// The last entry that is durable on the leader's own disk.
     pub(super) matched: LogIndex,
     pub(super) followers: IdMap<NodeId, Progress>,
     /// Reads that wait to be confirmed, in the order they came.
     pub(super) reads: VecDeque<Read>,
-    /// Due at once while a majority is still to be asked about some of them.
+    /// Due at once while some of these reads still need a heartbeat to a majority.
     pub(super) read_check: Timer,
-    /// When each other node last asked to renew its lease; kept also of those that are gone.
+    /// When each other node last asked to renew its lease; includes nodes that are gone.
     pub(super) last_renewals: BTreeMap<NodeId, Time>,
-    /// What every renewal must see, once it is committed. Only ordinary proposals of this term
-    /// follow it.
+    /// The entry that every lease renewal must see, once it is committed. Only ordinary proposals
+    /// of this term follow it.
     pub(super) renewal_index: LogIndex,
     pub(super) next_renewal_index: LogIndex,
     /// The leadership transfer under way.
@@ -83,7 +84,7 @@ pub(super) struct LeaderState {
     /// A leader that should not lead transfers leadership only after this: the last target did not
     /// take over, and during a transfer no proposal is accepted.
     pub(super) transfer_after: Time,
-    /// What its disk held when it last stalled.
+    /// The value of `matched` when the leader's disk last stalled.
     pub(super) stalled_at: Option<LogIndex>,
     /// A recent entry, which shows whose disks work, and until when it counts as recent.
     pub(super) disk_test: (LogIndex, Time),
@@ -99,8 +100,9 @@ pub(super) struct LeaderState {
 }
 
 impl LeaderState {
-    /// Whether a follower holds what was committed one or two minimal election timeouts ago. Under
-    /// steady writes, one that is farther away than the majority never reaches `commit` itself.
+    /// Whether a follower holds the entries that were committed one or two minimal election
+    /// timeouts ago. Under steady writes, a follower that is farther away than the majority never
+    /// reaches `commit` itself.
     pub(super) fn keeps_pace(&self, follower: &Progress, commit: LogIndex) -> bool {
         follower.matched >= self.commit_samples[0].unwrap_or(commit)
     }
@@ -119,7 +121,7 @@ impl LeaderState {
     }
 
     /// When the leader loses its majority, unless more answers come. An answer counts for
-    /// `timeout`, and up to [`QUORUM_TIMEOUT_MAX`] while the follower says that it syncs.
+    /// `timeout`, and up to [`QUORUM_TIMEOUT_MAX`] while the follower reports `Syncing`.
     pub(super) fn quorum_end(
         &self,
         now: Time,
@@ -215,7 +217,7 @@ impl SendContext<'_> {
             return;
         };
         if self.snapshot.is_some_and(|it| transfer.can_switch_to(it)) {
-            // The follower has lost what had arrived.
+            // The follower has lost the parts that it had received.
             return self.send(to, progress, false);
         }
         let bytes = self.config.bytes_per_append_max;
@@ -290,7 +292,7 @@ fn next_batch(log: &Log, from: LogIndex, config: &Config) -> Vec<Entry> {
     log.batch(from, entries_max, config.bytes_per_append_max)
 }
 
-/// A learner gets one heartbeat in this many, where the leader has `others` to send to.
+/// The N for which a learner gets every Nth heartbeat, when the leader has `others` followers.
 pub(super) fn learner_turns(config: &Config, others: usize) -> u32 {
     let turns = u32::try_from(others / LEARNERS_PER_HEARTBEAT).unwrap_or(u32::MAX);
     turns.max(config.learner_heartbeat_divisor).max(1)
@@ -330,7 +332,7 @@ impl Raft {
         let uncommitted = self.log.entries_from(self.commit.next());
         self.uncommitted_bytes = uncommitted.iter().map(log::size_of).sum();
         let (data, voters) = match self.log.last_index() {
-            // From here on the log tells who votes, whatever a node's configuration says.
+            // From here on the log defines the voters, whatever a node's configuration says.
             LogIndex(0) if !self.initial_voters.is_empty() => {
                 (self.bootstrap_entry.clone(), Some(self.voters.clone()))
             }
@@ -384,8 +386,8 @@ impl Raft {
     }
 
     /// Sends a heartbeat to all voters and future voters, and to the other learners in turn, so
-    /// that a large cluster has no burst. Those that are catching up have their turn at every
-    /// heartbeat, unless they are many.
+    /// that a large cluster has no burst. Learners that are catching up get every heartbeat, unless
+    /// there are many of them.
     fn send_heartbeat(&mut self, now: Time, heartbeats: u64) {
         let Some((followers, mut context)) = self.as_leader() else {
             return;
@@ -393,7 +395,7 @@ impl Raft {
         let catching_up = followers.values().filter(|it| it.is_catching_up());
         let catch_up_turns = (catching_up.count() / LEARNERS_PER_HEARTBEAT).max(1) as u64;
         let turns = u64::from(learner_turns(context.config, followers.len()));
-        // By position: the ids may have a pattern.
+        // Rotate by position, not by id: the ids may be unevenly distributed.
         for (nth, (to, progress)) in (heartbeats..).zip(followers.iter_mut()) {
             let turns = match progress.is_catching_up() {
                 true => catch_up_turns,
@@ -481,7 +483,8 @@ impl Raft {
             }
             AppendOutcome::Conflict { index, term } => {
                 self.stats.entries_conflicting += 1;
-                // A conflict does not wait for the disk, so it cannot prove that a rebuild is over.
+                // A conflict does not wait for the disk, so it cannot prove that a rebuild has
+                // ended.
                 progress.can_vote &= !reply.is_rebuilding;
                 let hint = self.log.find_conflict_by_term(index, term);
                 needs_probe = progress.on_conflict(reply.round, hint, state.round);
@@ -508,7 +511,7 @@ impl Raft {
         }
     }
 
-    /// Sends to each follower what its window takes.
+    /// Sends each follower the entries that fit into its window.
     pub(super) fn stream_to_all(&mut self) {
         self.for_each_follower(|context, to, progress| context.stream(to, progress));
     }
@@ -544,8 +547,8 @@ impl Raft {
         self.log.push(entry);
     }
 
-    /// Makes the own entries from `from` on durable, in records no longer than a message; the
-    /// leader's own acknowledgement comes back when they are.
+    /// Makes the leader's new entries from `from` on durable, in records no longer than a message;
+    /// the leader's own acknowledgement comes back when they are.
     fn persist_own(&mut self, now: Time, from: LogIndex) {
         let last = self.log.last_index();
         let mut next = from;
@@ -574,7 +577,8 @@ impl Raft {
         self.send_timeout_now_if_ready(now);
     }
 
-    /// Commits what a majority holds durably, once the last of it is of this term (I5).
+    /// Commits the entries that a majority holds durably, once the last of them is of this term
+    /// (I5).
     fn advance_commit(&mut self, now: Time, members: &impl Members) {
         let RaftState::Leader(state) = &mut self.state else {
             return;
@@ -629,7 +633,8 @@ impl Raft {
     /// time. Measured delays extend this timeout only up to `QUORUM_TIMEOUT_MAX`.
     fn check_quorum(&mut self, now: Time) {
         let configured = self.config.election_timeout_max;
-        // An election would only delay the waiting entries, since nobody can win without this node.
+        // An election would only delay the waiting entries, since no voter can win without this
+        // node.
         let is_needed = self.commit < self.log.last_index() && !self.has_live_majority_of_others();
         let extended = match is_needed {
             true => QUORUM_TIMEOUT_MAX,
@@ -766,18 +771,18 @@ impl Raft {
 
 /// Proposals, and how many of them may wait to be committed.
 ///
-/// A leader without a majority goes on leading until its quorum check, and a slow majority commits
-/// late. What its clients propose meanwhile takes memory and disk, so entries and bytes have a
-/// bound, and Raft refuses a proposal beyond it at once.
+/// A leader without a majority keeps leading until its quorum check, and a slow majority commits
+/// late. The proposals of that time take memory and disk, so entries and bytes have a bound, and
+/// Raft refuses a proposal beyond it at once.
 ///
-/// * B1. What Raft itself appends is never refused: the first entry of a term, the two entries of a
+/// * B1. Raft's own entries are never refused: the first entry of a term, the two entries of a
 ///   change of the voters. They are few, and without them nothing would be committed.
-/// * B2. Internal proposals, such as moving a role, have the same room once more: writes cannot
-///   crowd them out, and they are bounded, too.
-/// * B3. While nothing waits any entry is taken, however large.
+/// * B2. Internal proposals, such as moving a role, have twice the limits: writes cannot crowd them
+///   out, and they are bounded, too.
+/// * B3. While no entry is uncommitted, an entry of any size is accepted.
 impl Raft {
-    /// Appends each command, unless too much waits by then. Internal proposals may use the bounds
-    /// once more (B2).
+    /// Appends each command that fits within the limits on uncommitted entries. Internal proposals
+    /// have twice the limits (B2).
     pub(super) fn on_propose(
         &mut self,
         now: Time,
@@ -805,7 +810,8 @@ impl Raft {
         }
     }
 
-    /// Whether an ordinary proposal is within the bounds by itself, but not beside the backlog.
+    /// Whether an ordinary proposal is within the bounds by itself, but not together with the
+    /// backlog.
     pub(crate) fn lacks_room_for(&self, bytes: usize) -> bool {
         log::size_of_data(bytes) <= self.config.uncommitted_bytes_max
             && self.check_proposal(bytes, false) == Err(Rejection::Backlog)
@@ -830,8 +836,7 @@ impl Raft {
 
 /// The follower's side of replication (Raft thesis §3.5, §3.6).
 ///
-/// A message is judged before anything is changed: one that breaks a rule leaves no trace but a
-/// notice.
+/// A message is validated before any state changes: an invalid one only causes a notice.
 impl Raft {
     pub(super) fn on_append(&mut self, now: Time, from: NodeId, append: Append) {
         if let Err(broken) = self.check_append(from, &append) {
@@ -903,8 +908,8 @@ impl Raft {
         self.arm_election(now);
     }
 
-    /// Everything that can be wrong with the message itself or in the light of what is committed
-    /// here.
+    /// Checks that the message is well formed, and conflicts with neither the known leader nor a
+    /// committed entry.
     fn check_append(&self, from: NodeId, append: &Append) -> Result<(), PeerFault> {
         if from == self.me {
             return Err(PeerFault::ConflictingLeader);
@@ -934,7 +939,7 @@ impl Raft {
         from == self.me || term == self.term && self.leader.is_some_and(|leader| leader != from)
     }
 
-    /// Takes the entries only if this log holds the leader's entry at `prev_index`. This
+    /// Accepts the entries only if this log holds the leader's entry at `prev_index`. This
     /// consistency check keeps the log matching property (§3.5): two logs that share an entry share
     /// all earlier ones.
     fn take_entries(&mut self, now: Time, from: NodeId, append: Append) {

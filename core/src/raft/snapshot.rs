@@ -13,9 +13,9 @@
 //!
 //! Invariants:
 //!
-//! * I1. Parts are put together only in order and without a gap, and what they make counts only if
-//!   it has the length and the checksum that each of them names.
-//! * I2. What is being put together never has more bytes than have arrived.
+//! * I1. Parts are assembled only in order and without a gap. The result counts only if it has the
+//!   length and the checksum that each part names.
+//! * I2. An incomplete snapshot never holds more bytes than have arrived.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -32,21 +32,21 @@ use crate::sum::crc32c;
 use crate::time::Time;
 use crate::voters::VOTERS_MAX;
 
-/// No snapshot has more bytes.
+/// The maximum size of a snapshot in bytes.
 pub const SNAPSHOT_BYTES_MAX: u64 = 128 << 20;
 
-/// Which snapshot it is.
+/// The metadata that identifies a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SnapshotMeta {
-    /// The last entry it holds the effect of.
+    /// The last entry that the snapshot covers.
     pub index: LogIndex,
     /// The term of that entry.
     pub term: Term,
-    /// Those who vote as of that entry; no change is under way there.
+    /// The voters as of that entry, which are never a joint configuration.
     pub voters: BTreeSet<NodeId>,
     /// Bytes of the state.
     pub len: u64,
-    /// CRC-32C over them.
+    /// The CRC-32C of the state.
     pub sum: u32,
 }
 
@@ -82,7 +82,7 @@ pub struct SnapshotPart {
 }
 
 impl Snapshot {
-    /// The state after the entry at `index`, and who votes by then.
+    /// The state after the entry at `index`, and the voters as of that entry.
     #[must_use]
     pub fn new(index: LogIndex, term: Term, voters: BTreeSet<NodeId>, state: Payload) -> Snapshot {
         let meta = SnapshotMeta {
@@ -119,7 +119,7 @@ impl Snapshot {
         }
     }
 
-    /// All of it in parts of at most `max` bytes; at least one.
+    /// Splits the snapshot into parts of at most `max` bytes; there is at least one part.
     pub fn parts(&self, max: usize) -> impl Iterator<Item = SnapshotPart> {
         let max = max.max(1);
         let count = self.state.len().div_ceil(max).max(1);
@@ -127,7 +127,7 @@ impl Snapshot {
     }
 }
 
-/// A snapshot that is being put together from its parts.
+/// A snapshot that is being assembled from its parts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Assembly {
     of: SnapshotMeta,
@@ -135,7 +135,7 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// Nothing yet of a snapshot; `None` if it cannot exist.
+    /// Begins to assemble a snapshot; `None` if the metadata is invalid.
     #[must_use]
     pub fn of(of: &SnapshotMeta) -> Option<Assembly> {
         of.is_possible().then(|| Assembly {
@@ -144,7 +144,7 @@ impl Assembly {
         })
     }
 
-    /// Which snapshot it will be.
+    /// The metadata of the snapshot.
     #[must_use]
     pub const fn meta(&self) -> &SnapshotMeta {
         &self.of
@@ -156,13 +156,13 @@ impl Assembly {
         self.bytes.len() as u64
     }
 
-    /// Whether nothing is missing.
+    /// Whether all bytes have arrived.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.held() == self.of.len
     }
 
-    /// Adds a part, if it is the next one; whether it was.
+    /// Adds a part if it is the next one, and returns whether it was added.
     pub fn add(&mut self, part: &SnapshotPart) -> bool {
         let end = part.offset.checked_add(part.bytes.len() as u64);
         let follows = part.of == self.of && part.offset == self.held();
@@ -173,7 +173,7 @@ impl Assembly {
         follows && fits
     }
 
-    /// The snapshot, if it is whole and its checksum holds.
+    /// The snapshot, if it is complete and its checksum matches.
     #[must_use]
     pub fn finish(&self) -> Option<Snapshot> {
         let is_good = self.is_whole() && crc32c(&self.bytes) == self.of.sum;
@@ -184,7 +184,7 @@ impl Assembly {
     }
 }
 
-/// Bytes of entries after which a snapshot is tried again that was too large.
+/// After a snapshot was too large, the next attempt waits for this many bytes of entries.
 const REFUSED_BYTES: usize = 16 << 20;
 /// Bytes of entries before a snapshot that may stay in memory; twice its threshold if that is more.
 const KEPT_BYTES: usize = 64 << 20;
@@ -194,24 +194,25 @@ const KEPT_BYTES: usize = 64 << 20;
 pub(super) struct Compaction {
     /// Bytes of the entries that were committed since the last snapshot.
     pub(super) bytes_since_snapshot: usize,
-    /// A snapshot is asked for and not there yet.
+    /// Raft has asked for a snapshot, and has not received the state yet.
     is_pending: bool,
     /// The last snapshot that was due was too large.
     was_too_large: bool,
 }
 
-/// Log compaction: the state takes the place of its beginning (Raft thesis §5.1).
+/// Log compaction: a snapshot replaces a prefix of the log (Raft thesis §5.1).
 ///
 /// A snapshot is due after `snapshot_bytes` of entries, counted from the last one, and never within
 /// a change of the voters. All nodes commit the same bytes, and while a disk writes a snapshot no
-/// vote and no acknowledgement passes. So each voter waits for another share more: the first for
-/// none, the second for an eighth, the third for two eighths. A snapshot that is no larger than the
-/// entries it replaces at most doubles the bytes written. Its records end with a copy of the
-/// entries after it, so they need no earlier record, and a log on disk may begin with them.
+/// vote and no acknowledgement passes. So the voters stagger their snapshots: the second waits an
+/// eighth of the threshold longer than the first, the third two eighths. A snapshot that is no
+/// larger than the entries it replaces at most doubles the bytes written. Its records end with a
+/// copy of the entries after it, so they need no earlier record, and a log on disk may begin with
+/// them.
 ///
 /// A state that is too large is tried again after `REFUSED_BYTES` more.
 ///
-/// In memory the log is kept from the snapshot before on, so that a follower that lags a little
+/// In memory the log is kept back to the previous snapshot, so that a follower that lags a little
 /// catches up by entries. `KEPT_BYTES` limits that when a snapshot was long overdue.
 impl Raft {
     /// After how many bytes of committed entries the next snapshot is due.
@@ -219,7 +220,7 @@ impl Raft {
         let last = self.snapshot.as_ref().map_or(0, |it| it.state().len());
         let retry = REFUSED_BYTES * usize::from(self.compaction.was_too_large);
         let least = self.config.snapshot_bytes.max(last).max(retry);
-        // By position: the ids may have a pattern.
+        // Stagger by position, not by id: the ids may be unevenly distributed.
         let eighths = self.voters.now().range(..self.me).count() % 8;
         least.saturating_add(least / 8 * eighths)
     }
@@ -243,7 +244,8 @@ impl Raft {
         }
     }
 
-    /// Whether a snapshot is due from now on: none is yet, and the voters do not change.
+    /// Marks a snapshot as pending and returns true, unless one is pending already or the committed
+    /// voters are joint.
     pub(super) fn begin_snapshot(&mut self) -> bool {
         let is_due = !self.compaction.is_pending && !self.log.voters_at(self.commit).1.is_joint();
         if is_due {
@@ -278,7 +280,7 @@ impl Raft {
         self.log.drop_up_to(self.log.last_beyond(index, kept_max));
     }
 
-    /// Makes a snapshot durable, and with it all that the records before it say of the log.
+    /// Makes a snapshot durable, together with the entries after it and any pending rebuild.
     fn persist_snapshot(&mut self, snapshot: &Snapshot) {
         for part in snapshot.parts(RECORD_BYTES) {
             self.persist(Record::Snapshot(part));
@@ -300,15 +302,15 @@ impl Raft {
     }
 }
 
-/// A snapshot reaches a follower whose next entry the leader has compacted (Raft thesis §5): the
-/// follower's side, and what the leader makes of its answers.
+/// `InstallSnapshot`, for a follower whose next entry the leader has compacted (Raft thesis §5):
+/// the follower's side, and how the leader handles its answers.
 ///
-/// * N1. A snapshot takes the place of the whole log, and only of one that lacks its last entry or
-///   has another one there: a log with that entry already holds all that the snapshot covers.
-/// * N2. It is installed only when it is whole and its state can be read, and acknowledged only
-///   when it is durable.
-/// * N3. What has arrived outlives the connection, and a leader whose successor sends the same
-///   snapshot: each asks how much there is.
+/// * N1. A snapshot replaces the whole log, but only if the log lacks the snapshot's last entry or
+///   has a conflicting one: a log with that entry already holds all that the snapshot covers.
+/// * N2. It is installed only when it is complete and its state decodes, and acknowledged only when
+///   it is durable.
+/// * N3. Received parts survive a broken connection, and a change of leader if the successor sends
+///   the same snapshot: a leader first asks for the follower's offset.
 impl Raft {
     pub(super) fn on_install_snapshot(
         &mut self,
@@ -355,12 +357,12 @@ impl Raft {
             index,
             held: assembly.held(),
         };
-        // A whole one whose state cannot be read stays, so that it is not sent again and again.
+        // Keep a complete snapshot that does not decode, so that the leader does not resend it.
         self.assembly = Some(assembly);
         self.send(from, Message::SnapshotReply(reply));
     }
 
-    /// The state can be read: the snapshot takes the place of the log.
+    /// The state decodes, so the snapshot replaces the log.
     pub(super) fn on_install(&mut self, now: Time, from: NodeId, round: u64, snapshot: Snapshot) {
         let (index, bytes) = (snapshot.meta().index, snapshot.meta().len);
         if index <= self.commit {

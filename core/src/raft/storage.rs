@@ -12,7 +12,7 @@ use crate::voters::Voters;
 /// Bytes of a snapshot, or of entries, in one record.
 pub(crate) const RECORD_BYTES: usize = 1 << 20;
 
-/// What Raft makes durable. Records form one ordered stream with those of the other subsystems.
+/// A durable record of Raft. Records form one ordered stream with those of the other subsystems.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Record {
     /// The term and the vote in it.
@@ -27,38 +27,38 @@ pub enum Record {
         /// Contiguous entries.
         entries: Vec<Entry>,
     },
-    /// A part of a snapshot; with the last one it takes the place of the log up to its index.
+    /// A part of a snapshot; with its last part, the snapshot replaces the log up to its index.
     Snapshot(SnapshotPart),
     /// The entries after the snapshot that was just written, repeated from earlier records. The
     /// snapshot and these records together replace all earlier records of the log.
     LogTail {
         /// Contiguous entries, perhaps none.
         entries: Vec<Entry>,
-        /// No more of them follow.
+        /// Whether this is the last `LogTail` record of the snapshot.
         is_last: bool,
     },
-    /// The disk is new, and what this node promised is forgotten: it must not vote before the
-    /// cluster has demoted it.
+    /// This node has lost its disk, and with it its votes and acknowledgements: it must not vote
+    /// before the cluster has demoted it.
     Rebuild {
-        /// Tells this loss from any other.
+        /// A random number that identifies this loss.
         token: u64,
     },
-    /// The demotion is committed and in this log: the rebuild is over.
+    /// The demotion is committed and in this log: the rebuild is complete.
     Rebuilt,
-    /// The log is new. Whether this node has lost an earlier one, and what it promised there, is
-    /// not known: it takes no part before one of `Bootstrapped`, `Rebuild` and `Rebuilt` says so.
+    /// The log is new. This node does not know yet whether it has lost an earlier one. It takes no
+    /// part in consensus until a `Bootstrapped`, `Rebuild` or `Rebuilt` record settles that.
     NewLog {
         /// A random number.
         id: u64,
     },
     /// All initial voters have agreed that there is no cluster yet.
     Bootstrapped {
-        /// The initial voters, each with the id of its log, as far as that was new.
+        /// The initial voters, each with the id of its log, if that log was new.
         voters: BTreeMap<NodeId, Option<u64>>,
     },
 }
 
-/// What survives a restart.
+/// The Raft state that is recovered from the durable records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Recovered {
     /// The highest term seen.
@@ -69,23 +69,23 @@ pub struct Recovered {
     pub snapshot: Option<Snapshot>,
     /// All entries after the snapshot, or from index 1; contiguous.
     pub log: Vec<Entry>,
-    /// Set while earlier promises are forgotten, or may be: the token of that loss, or the id of a
-    /// new log.
+    /// Set while this node has or may have lost votes and entries: the token of that loss, or the
+    /// id of a new log.
     pub rebuild: Option<u64>,
-    /// The log is new, and nobody has said yet whether there was an earlier one.
+    /// The log is new, and it is not known yet whether there was an earlier one.
     pub is_new: bool,
-    /// Those that bootstrapped the cluster with this node, each with the id of its log. Empty after
-    /// a snapshot, which tells the voters itself.
+    /// The voters that bootstrapped the cluster with this node, each with the id of its log. Empty
+    /// after a snapshot, which names the voters itself.
     pub initial_voters: BTreeMap<NodeId, Option<u64>>,
     /// A snapshot whose last record has not been read yet.
     pub(crate) assembly: Option<Assembly>,
 }
 
 impl Recovered {
-    /// Adds one record: the only recovery code there is.
+    /// Applies one record. All recovery uses this function.
     ///
-    /// Total: entries that would leave a gap in the log are not taken, since no entry may follow a
-    /// hole; nor is a snapshot of which something is missing.
+    /// It never fails: it ignores entries that would leave a gap in the log, and incomplete
+    /// snapshots.
     pub fn apply(&mut self, record: Record) {
         match record {
             Record::HardState { term, vote } => (self.term, self.vote) = (term, vote),
@@ -120,7 +120,7 @@ impl Recovered {
         self.log.last().map_or(before, |it| (it.term, it.index))
     }
 
-    /// Who votes as of the last entry, as far as the log tells.
+    /// The voters as of the last entry, according to the log.
     #[must_use]
     pub fn voters(&self) -> Voters {
         let changed = self.log.iter().rev().find_map(|it| it.voters.as_deref());
@@ -177,7 +177,7 @@ impl Recovered {
         }
     }
 
-    /// Entries after a snapshot stay if the log leads up to it.
+    /// Installs a snapshot. Later entries stay if the log holds the snapshot's last entry.
     fn take(&mut self, snapshot: Snapshot) {
         let (index, term) = (snapshot.meta().index, snapshot.meta().term);
         let Some(passed) = index.0.checked_sub(self.base().0).filter(|it| *it > 0) else {

@@ -19,7 +19,7 @@
 //! * I2. The target has one election timeout to catch up, and one after `TimeoutNow` to campaign.
 //!   Then the leader accepts proposals again, or, with a stalled disk, steps down. While the target
 //!   answers, measured delays extend the first as they do an election's: it may need two syncs.
-//! * I3. While long entries are on their way to the target and the log is not all committed, new
+//! * I3. While long entries are in flight to the target and the log is not all committed, new
 //!   proposals would wait in any case. A target that answers gets that time, and as much again.
 
 use alloc::collections::BTreeSet;
@@ -59,7 +59,7 @@ impl Transfer {
 
     /// The leader steps down; `leader` leads now, if known.
     pub(super) fn on_step_down(&self, leader: Option<NodeId>, cause: Cause, out: &mut Vec<Output>) {
-        // After `TimeoutNow` a higher term is the target's: nobody else campaigns against a live
+        // After `TimeoutNow` a higher term is the target's: no other voter campaigns against a live
         // leader.
         let is_done = self.is_timeout_now_sent && matches!(cause, Cause::HigherTerm(_));
         match is_done && leader.is_none_or(|leader| leader == self.to) {
@@ -85,8 +85,8 @@ impl Raft {
         }
     }
 
-    /// Nothing that waits for the disk makes progress, so another voter should lead. Without a
-    /// target, or without one that would do better, this node goes on leading.
+    /// The leader's disk has stalled, so another voter should lead. If there is no target, or none
+    /// with a faster disk, this node keeps leading.
     pub(super) fn on_disk_stalled(&mut self, now: Time, members: &impl Members) {
         if let RaftState::Leader(state) = &mut self.state
             && let Some(transfer) = &mut state.transfer
@@ -105,7 +105,7 @@ impl Raft {
     }
 
     /// Whether the other voters can elect a leader and commit without this node's disk. A silent
-    /// one counts until it is declared dead, because the others may still reach it.
+    /// voter counts until it is declared dead, because the others may still reach it.
     pub(super) fn has_live_majority_of_others(&self) -> bool {
         self.voters.reached(|voter| self.reachable.contains(&voter))
     }
@@ -254,8 +254,8 @@ impl Raft {
     }
 }
 
-/// What Raft reads of the other members when it chooses a transfer target. It is a hint: no vote
-/// and no commit depends on it.
+/// The information about other members that Raft uses when it chooses a transfer target. It is a
+/// hint: no vote and no commit depends on it.
 pub trait Members {
     /// Whether a node is a witness, or drains.
     fn should_not_lead(&self, node: NodeId) -> bool;
@@ -268,63 +268,63 @@ impl Members for BTreeSet<NodeId> {
     }
 }
 
-/// A witness lets this many of the longest election timeouts pass beyond its own before it
-/// campaigns. Fewer would let it win where another only needs a second attempt; each more lengthens
-/// the outage in which nobody else can.
+/// A witness waits this many maximal election timeouts longer than other voters before it
+/// campaigns. With fewer, it would win where another voter only needs a second attempt. Each
+/// additional one lengthens the outage when only the witness can win.
 pub(super) const LAST_RESORT: u32 = 4;
 
-/// A witness: a voter that keeps the log and holds nothing of the application.
+/// A witness: a voter that keeps the log and holds no application data.
 ///
-/// It is a vote in a place that has no room for data. It may not simply never lead: where a leader
-/// brought an entry to the witness alone and died, nobody else's log is new enough to be elected,
-/// and an entry that was acknowledged is in that log. So a witness leads as a last resort.
+/// It adds a vote at a site that cannot store data. It must be able to lead: if a leader commits an
+/// entry with the witness alone and then dies, no other log is new enough to win an election. So a
+/// witness leads as a last resort.
 ///
 /// * W1. It campaigns only after [`LAST_RESORT`] election timeouts more than others.
-/// * W2. While it leads, it hands over to the most up-to-date voter that is no witness and keeps
-///   pace with the log, and tries again as long as that comes to nothing.
+/// * W2. While it leads, it transfers leadership to the most up-to-date voter that is no witness
+///   and keeps pace with the log, and retries until that succeeds.
 /// * W3. It is never a transfer target.
 ///
-/// Who else is a witness is known from gossip, so a hint: W1 and W3 hang on what a node knows of
-/// itself.
+/// Which other nodes are witnesses is known only from gossip, so it is a hint. W1 and W3 rely on
+/// each node's own flag.
 ///
-/// A voter that leaves the cluster avoids leadership in the same way until it is demoted, and says
-/// so in each answer to its leader. Example: n1 leads n2 and n3, and its host calls `leave`. With
-/// its next heartbeat n1 transfers leadership to n2. If n2 is to leave as well, n1 transfers to n3.
-/// If n3 is down, n1 leads on, and puts learners in the place of both.
+/// A voter that leaves the cluster avoids leadership in the same way until it is demoted, and
+/// reports that in each answer to its leader. Example: n1 leads n2 and n3, and its host calls
+/// `leave`. With its next heartbeat n1 transfers leadership to n2. If n2 is leaving too, n1
+/// transfers to n3. If n3 is down, n1 keeps leading, and replaces both with learners.
 impl Raft {
     pub(super) fn on_witness(&mut self, now: Time) {
         self.is_witness = true;
         self.restart_election_timer(now);
     }
 
-    /// This node is to leave, or stays after all.
+    /// This node begins or cancels leaving the cluster.
     pub(super) fn on_leaving(&mut self, now: Time, is_leaving: bool) {
         mark(&mut self.leaving, self.me, is_leaving);
         self.restart_election_timer(now);
     }
 
-    /// This node is to be stopped, or goes on after all.
+    /// This node begins or cancels draining.
     pub(super) fn on_draining(&mut self, now: Time, is_draining: bool) {
         if core::mem::replace(&mut self.is_draining, is_draining) != is_draining {
             self.restart_election_timer(now);
         }
     }
 
-    /// A follower's answer says whether it is to leave.
+    /// A follower's answer reports whether it is leaving.
     pub(super) fn on_follower_leaving(&mut self, node: NodeId, is_leaving: bool) {
         if mark(&mut self.leaving, node, is_leaving) {
             self.out.push(Output::LeavingChanged);
         }
     }
 
-    /// How long this node waits before it campaigns has changed.
+    /// Rearms the election timer, because this node's election delay has changed.
     fn restart_election_timer(&mut self, now: Time) {
         if matches!(self.state, RaftState::Follower) && !self.voters.is_only(self.me) {
             self.arm_election(now);
         }
     }
 
-    /// Whether this node should lead only where nobody else can.
+    /// Whether this node should lead only when no other voter can.
     fn should_not_lead(&self) -> bool {
         self.is_witness || self.is_draining || self.leaving.contains(&self.me)
     }

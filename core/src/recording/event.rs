@@ -1,8 +1,8 @@
 //! The bytes of an event: a tag, then what the event holds.
 //!
-//! Addresses have an encoding of their own, since serde's forgets the scope of a link-local IPv6
-//! address, and a replayed dial would lead elsewhere. Inside messages they keep the codec's form:
-//! these came over the wire in it.
+//! Addresses have an encoding of their own, since serde's drops the scope of a link-local IPv6
+//! address, and a replayed dial would go to another address. Inside messages they keep the codec's
+//! encoding, in which they arrived.
 
 use alloc::vec::Vec;
 use core::net::{SocketAddr, SocketAddrV4, SocketAddrV6};

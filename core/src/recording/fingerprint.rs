@@ -1,11 +1,11 @@
-//! One hash of all that a node did.
+//! One hash over all actions of a node.
 //!
 //! Each step's actions become bytes, through the codecs of the wire and the log, and the bytes are
 //! folded with XXH3. All of that is specified: the same events give the same fingerprint on every
 //! platform, under every toolchain, in every build that behaves alike.
 //!
-//! Deliberately absent: the words of notices and the content of routing tables. Both are drawn from
-//! the node's state for its host; their kind and their place among the actions count.
+//! Deliberately absent: the contents of notices and routing tables. Both are derived from the
+//! node's state for its host; only their kind and their position among the actions are hashed.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -16,7 +16,7 @@ use super::event::Address;
 use crate::node::Action;
 use crate::wire::codec;
 
-// What an action is. The numbers are frozen.
+// The tags of actions. The numbers are frozen.
 const SEND: u8 = 0;
 const DIAL: u8 = 1;
 const HANGUP: u8 = 2;
@@ -29,7 +29,7 @@ const ADMIT: u8 = 8;
 const MACHINES: u8 = 9;
 const DIAL_THROUGH: u8 = 10;
 
-/// A running 64-bit hash over steps. Not for adversaries.
+/// A running 64-bit hash over steps. It is not cryptographic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint(u64);
 

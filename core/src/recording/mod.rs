@@ -2,7 +2,7 @@
 //! stepped with.
 //!
 //! With both, a node can be replayed step by step, in any process on any machine, with the same
-//! actions. If something is not deterministic, the fingerprint tells from which step on.
+//! actions. If something is not deterministic, the fingerprint shows the first step that differs.
 //!
 //! [`encode_start`], [`Writer`] and [`encode_end`] write a recording, and [`Replay`] and
 //! [`replay_recording`] replay it. `docs/recording.md` has the format.
@@ -10,14 +10,16 @@
 //! Invariants of a recording:
 //!
 //! * I1: a replay begins at a start of the process: no part of a recording can be replayed without
-//!   all of it that came before. A full recording ends, and never drops its beginning.
-//! * I2: every event is written before the node is stepped with it, its check after: an event that
-//!   the node did not survive is in the recording.
-//! * I3: reading is total. A torn end is cut; damage with intact steps after it is an error.
-//! * I4: recorder and replayer fold the same bytes, made by frozen codecs: what differs is what the
-//!   node did, and neither the platform nor the toolchain.
+//!   all earlier parts. A full recording ends, and never drops its beginning.
+//! * I2: every event is written before the node is stepped with it, and its check afterwards, so an
+//!   event that crashed the node is in the recording.
+//! * I3: reading never panics. A torn tail is ignored; damage with intact steps after it is an
+//!   error.
+//! * I4: recorder and replayer hash the same bytes, produced by frozen codecs, so a difference
+//!   comes from the node's actions, not from the platform or the toolchain.
 //!
-//! Deliberately absent: files (a driver's business), and snapshots of a node's state to begin from.
+//! Deliberately absent: file I/O (the driver does that), and snapshots of a node's state to begin
+//! from.
 
 mod event;
 mod fingerprint;
@@ -35,12 +37,12 @@ use crate::node::{Node, ValidConfig};
 use crate::seed::Seed;
 use crate::time::Time;
 
-/// What a node starts from.
+/// The inputs from which a node starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Start {
     /// Its configuration.
     pub config: ValidConfig,
-    /// What was durable.
+    /// The state that it recovered from disk.
     pub durable: Durable,
     /// The number of the last durable record.
     pub last: Lsn,
@@ -51,7 +53,7 @@ pub struct Start {
 }
 
 impl Start {
-    /// The node that starts here.
+    /// Creates the node from these inputs.
     #[must_use]
     pub fn node(&self) -> Node {
         let (config, durable) = (self.config.clone(), self.durable.clone());

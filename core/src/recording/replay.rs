@@ -14,11 +14,11 @@ use crate::sum;
 use crate::time::Time;
 use crate::wire::codec;
 
-/// A replay. Clones are independent: keep one to come back to its moment.
+/// A replay. Clones are independent: keep one to return to its step later.
 #[derive(Clone, Debug)]
 pub struct Replay<'a> {
     reader: Reader<'a>,
-    /// What is left of the frame that was read last.
+    /// The remaining steps of the frame that was read last.
     frame: Steps<'a>,
     unix_ns: Option<u64>,
     start: Start,
@@ -39,11 +39,11 @@ pub struct Step<'a> {
     pub number: u64,
     /// The time that the node was stepped with.
     pub now: Time,
-    /// What happened to the node.
+    /// The event that the node was stepped with.
     pub event: &'a Event,
     /// The actions that the node emitted.
     pub actions: &'a [Action],
-    /// The node after it.
+    /// The node after the step.
     pub node: &'a Node,
 }
 
@@ -85,7 +85,8 @@ pub enum ReplayError {
         /// The format of the recording.
         format: u32,
     },
-    /// It is cut or damaged in its start, without which nothing can be replayed.
+    /// The recording is truncated or damaged in its start frames, without which nothing can be
+    /// replayed.
     #[error(
         "cut or damaged at byte {offset}, within the start of the boot: nothing of it can be \
          replayed"
@@ -134,7 +135,7 @@ pub enum ReplayError {
         /// The version that made it.
         made_by: String,
     },
-    /// The node did not do what it did when it was recorded.
+    /// The replayed node's actions differ from the recorded ones.
     #[error(
         "diverged at step {at} ({now}, byte {offset}): the node did something else when it was \
          recorded, by version {made_by}; this is {VERSION}"
@@ -208,8 +209,8 @@ impl<'a> Replay<'a> {
     /// Steps the node with the next recorded event; `None` at the end of the recording.
     ///
     /// # Errors
-    /// [`ReplayError`]; the same again when called again. After `Diverged`, [`last`](Self::last) is
-    /// the step that diverged.
+    /// [`ReplayError`]; later calls return the same error. After `Diverged`, [`last`](Self::last)
+    /// is the step that diverged.
     pub fn step(&mut self) -> Result<Option<Step<'_>>, ReplayError> {
         if self.failed.is_none() && self.tail.is_none() {
             self.failed = self.advance().err();
@@ -239,7 +240,7 @@ impl<'a> Replay<'a> {
         &self.start
     }
 
-    /// What the wall clock showed when the node's own clock showed zero, in nanoseconds since 1970.
+    /// The wall-clock time at which the node's monotonic clock was zero, in nanoseconds since 1970.
     #[must_use]
     pub fn unix_ns(&self) -> Option<u64> {
         self.unix_ns
@@ -427,7 +428,8 @@ impl<'a> Steps<'a> {
     }
 
     /// Whether the fingerprints before and after the step just taken agree with the recording. The
-    /// last step of a frame compares all 64 bits, and finds what the checks of 16 bits have missed.
+    /// last step of a frame compares all 64 bits, and catches a divergence that the 16-bit checks
+    /// have missed.
     fn agrees(&self, check: u16, before: Fingerprint, after: Fingerprint) -> bool {
         if !self.rest.is_empty() {
             check == after.check()

@@ -9,9 +9,10 @@
 //! frame n      END       why it ends
 //! ```
 //!
-//! A step has two halves: [`Writer::before`] writes the event down, [`Writer::after`] its check,
-//! the lowest sixteen bits of the fingerprint of all actions so far. A step whose second half never
-//! came is the last of its frame, which is of the kind `UNANSWERED`: the node did not survive it.
+//! A step has two halves: [`Writer::before`] records the event, [`Writer::after`] its check, the
+//! lowest sixteen bits of the fingerprint of all actions so far. A step whose second half is
+//! missing is the last of its frame, which has the kind `UNANSWERED`: the node crashed in that
+//! step.
 
 use alloc::vec::Vec;
 use core::{fmt, iter, mem};
@@ -37,7 +38,7 @@ pub(super) const MAGIC: [u8; 8] = *b"QUORLIFE";
 /// The version of this crate.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-// What a frame is. The numbers are frozen.
+// The kinds of frames. The numbers are frozen.
 pub(super) const MADE_BY: u8 = 0;
 pub(super) const START: u8 = 1;
 pub(super) const DURABLE: u8 = 2;
@@ -45,9 +46,9 @@ pub(super) const STEPS: u8 = 3;
 pub(super) const UNANSWERED: u8 = 4;
 pub(super) const END: u8 = 5;
 
-/// What is durable is written in frames of about this many bytes.
+/// The durable state is written in frames of about this many bytes.
 const DURABLE_BYTES: usize = 1 << 20;
-/// A frame of steps that has this many bytes takes no more of them.
+/// A frame of steps is closed before it exceeds this size, unless it holds a single step.
 const STEPS_BYTES: usize = 1 << 16;
 /// The bytes before the steps of a frame: the kind and the fingerprint.
 const STEPS_HEAD: usize = 1 + 8;
@@ -56,18 +57,18 @@ const STEP_HEAD: usize = 8 + 2 + 4;
 /// The offset of the check in these bytes.
 const CHECK_AT: usize = 8;
 
-/// Why a recording ends where it ends.
+/// Why a recording ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum End {
     /// The node was stopped.
     Stopped,
     /// The node halted: its disk failed, a task panicked, or its build lacks the feature level.
     Halted,
-    /// The recording has reached its greatest length, or its disk is almost full; the node ran on.
+    /// The recording has reached its size limit, or its disk is almost full; the node kept running.
     Full,
-    /// The recorder's disk was too slow; the node ran on.
+    /// The recorder's disk was too slow; the node kept running.
     Behind,
-    /// The next event does not fit into a frame; the node ran on.
+    /// The next event does not fit into a frame; the node kept running.
     TooLong,
 }
 
@@ -76,9 +77,9 @@ impl fmt::Display for End {
         f.write_str(match self {
             End::Stopped => "the node was stopped",
             End::Halted => "the node halted",
-            End::Full => "the recording or its disk is full; the node ran on",
-            End::Behind => "the recorder fell behind; the node ran on",
-            End::TooLong => "the next event is too long for a recording; the node ran on",
+            End::Full => "the recording or its disk is full; the node kept running",
+            End::Behind => "the recorder fell behind; the node kept running",
+            End::TooLong => "the next event is too long for a recording; the node kept running",
         })
     }
 }
@@ -92,14 +93,14 @@ pub(super) struct Head {
     pub(super) last: Lsn,
     pub(super) seed: Seed,
     pub(super) now: Time,
-    /// What the wall clock showed when the node's own clock showed zero, in nanoseconds since 1970.
+    /// The wall-clock time at which the node's monotonic clock was zero, in nanoseconds since 1970.
     pub(super) unix_ns: Option<u64>,
-    /// Frames of what was durable.
+    /// The number of `DURABLE` frames that follow.
     pub(super) durable: u64,
 }
 
-/// Appends the beginning of a recording. `unix_ns` is what the wall clock showed when the node's
-/// own clock showed zero, in nanoseconds since 1970: the node never sees it, but it aligns the
+/// Appends the beginning of a recording. `unix_ns` is the wall-clock time at which the node's
+/// monotonic clock was zero, in nanoseconds since 1970: the node never sees it, but it aligns the
 /// recordings of several nodes.
 ///
 /// # Errors
@@ -171,9 +172,9 @@ fn records_of(durable: &Durable) -> Vec<Record> {
 #[derive(Clone, Debug, Default)]
 pub struct Writer {
     bytes: Vec<u8>,
-    /// Where the frame begins that takes the next step.
+    /// The offset of the open frame, to which the next step is appended.
     frame: Option<usize>,
-    /// Where the step begins that the node is taking.
+    /// The offset of the step that the node is executing.
     step: Option<usize>,
     /// How many steps were written.
     steps: u64,
@@ -229,8 +230,8 @@ impl Writer {
         self.bytes[step + CHECK_AT..step + CHECK_AT + 2].copy_from_slice(&check);
     }
 
-    /// The whole frames written since the last call. A step that the node has not returned from is
-    /// among them, without a check.
+    /// Takes the complete frames written since the last call. A step that the node has not returned
+    /// from is among them, without a check.
     pub fn take(&mut self) -> Vec<u8> {
         self.give_up_step();
         self.close_frame(STEPS);

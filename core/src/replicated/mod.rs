@@ -1,15 +1,16 @@
 //! The host's own replicated state: the trait that a host implements, and one replica of it.
 //!
-//! The control log gives each command its place (`control::MachineCommand`). A driver passes the
-//! work that a node has for the machines (`node::MachineWork`) to a [`Replica`] of each, in order.
+//! The control log orders the commands (`control::MachineCommand`). A driver passes the work that a
+//! node has for the machines (`node::MachineWork`) to a [`Replica`] of each, in order.
 //!
 //! An example with two nodes: entry 7 puts `"t"` into the state `catalog`. n1 and n2 apply entry 7
 //! to their replicas, and both reply `Ok(1)`. The call at n1 returns with n1's reply. n2 keeps its
-//! own for the case that n1 fails before it answers, and the caller asks n2.
+//! own reply in case n1 fails before it answers, and the caller asks n2.
 //!
-//! * I1. A replica applies each entry once, in order, whatever it is handed twice after a restart.
-//! * I2. Replicas that have applied the same entries are equal, if `apply` depends on nothing else
-//!   than the state and the entry. Their checksums are compared now and then.
+//! * I1. A replica applies each entry once, in order, even if it receives entries again after a
+//!   restart.
+//! * I2. Replicas that have applied the same entries are equal, if `apply` depends only on the
+//!   state and the entry. The checksums of their replies are compared regularly.
 
 mod replies;
 
@@ -44,22 +45,22 @@ use crate::wire::codec;
 /// }
 /// ```
 pub trait StateMachine: Send + Sync + 'static {
-    /// What changes the state.
+    /// A command that changes the state.
     type Command: Serialize + DeserializeOwned + Send;
-    /// What the caller learns. An error of the application is a reply like any other.
+    /// The result that the caller gets. An error of the application is a reply like any other.
     type Reply: Serialize + DeserializeOwned + Send;
 
     /// Applies a command. Every node calls this with the same entries in the same order, and must
-    /// come to the same state and reply: so it asks no clock, no random source, no file, and does
-    /// not depend on the order of a `HashMap`.
+    /// reach the same state and reply. So this must not read a clock, a random source or a file,
+    /// nor depend on the order of a `HashMap`.
     fn apply(&mut self, entry: Entry<Self::Command>) -> Self::Reply;
 }
 
-/// A command at its place in the log. Index and number together are its own, and the same on every
-/// node.
+/// A command and its position in the log. Index and number together identify it, and are the same
+/// on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<C> {
-    /// The entry of the log. Commands of one moment share it.
+    /// The index of the log entry. Commands that are batched together share it.
     pub index: LogIndex,
     /// How many commands come before this one in the same entry.
     pub number: u32,
@@ -77,14 +78,14 @@ pub fn push_part<T>(all: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> T) ->
     written
 }
 
-/// The first part of several, and the rest; `None` without a whole one.
+/// Splits off the first part, and returns it with the rest; `None` without a complete part.
 #[must_use]
 pub fn next_part(all: &[u8]) -> Option<(&[u8], &[u8])> {
     let (len, rest) = all.split_first_chunk::<PART_HEAD>()?;
     rest.split_at_checked(usize::try_from(u32::from_le_bytes(*len)).ok()?)
 }
 
-/// Whether commands of one entry are all of this type. No replica can go on after others.
+/// Whether all commands of one entry decode as `C`. Any other command would halt every replica.
 #[must_use]
 pub fn are_commands<C: DeserializeOwned>(mut all: &[u8]) -> bool {
     while let Some((command, behind)) = next_part(all) {
@@ -96,10 +97,10 @@ pub fn are_commands<C: DeserializeOwned>(mut all: &[u8]) -> bool {
     all.is_empty()
 }
 
-/// The length of a part comes before it.
+/// The size of a part's length prefix, in bytes.
 pub const PART_HEAD: usize = 4;
 
-/// Why a replica cannot go on.
+/// Why a replica cannot continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicaError {
@@ -127,13 +128,13 @@ pub enum ReplicaError {
     /// The host could not keep its state on disk, or read it there.
     #[error("its storage failed: {0}")]
     Storage(String),
-    /// Another node came to other replies from the same entries.
+    /// Another node computed different replies from the same entries.
     #[error(
-        "up to entry {index} this node gave other replies than the leader: `apply` must depend on \
+        "up to entry {index} this node's replies differ from the leader's: `apply` must depend on \
          nothing but the state and the entry, and a new version must not change a reply"
     )]
     Diverged {
-        /// The last of them.
+        /// The last entry of the interval that was compared.
         index: LogIndex,
     },
 }
@@ -146,7 +147,7 @@ const INTERVAL: u64 = 4096;
 pub struct Checksum {
     /// The entry before the interval.
     pub from: LogIndex,
-    /// Over the replies, in order.
+    /// The checksum of the replies, in order.
     pub sum: u32,
 }
 
@@ -162,9 +163,9 @@ pub struct Replica<M> {
     state: M,
     applied: LogIndex,
     replies: Replies,
-    /// Of the interval under way, from the first entry that was applied here.
+    /// The checksum of the current interval, from the first entry that was applied here.
     checksum: Checksum,
-    /// Of the last interval that was applied here as a whole.
+    /// The checksum of the last interval that was applied here completely.
     last_checksum: Option<Checksum>,
 }
 
@@ -187,7 +188,7 @@ impl<M: StateMachine> Replica<M> {
         &self.state
     }
 
-    /// The state, whose content nothing but the log may change.
+    /// Mutable access to the state. Only commands of the log may change its content.
     pub const fn state_mut(&mut self) -> &mut M {
         &mut self.state
     }
@@ -199,7 +200,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Applies the commands of an entry, unless the state holds their effect already (I1). Returns
-    /// the checksum of an interval that this ends.
+    /// the checksum of the previous interval, if this entry begins a new one.
     ///
     /// # Errors
     /// [`ReplicaError`]: the replica must no longer be used.
@@ -249,8 +250,8 @@ impl<M: StateMachine> Replica<M> {
         Ok(ended)
     }
 
-    /// What the machine replied to the commands of an entry, in parts; `None` for one that it has
-    /// not applied, and for one whose replies it has forgotten.
+    /// The machine's replies to the commands of an entry, one part each; `None` if the entry is not
+    /// applied, or its replies are forgotten.
     #[must_use]
     pub fn reply(&self, index: LogIndex) -> Option<&Payload> {
         self.replies.get(index)
@@ -268,7 +269,7 @@ impl<M: StateMachine> Replica<M> {
         ended
     }
 
-    /// Compares the leader's checksum with the own one, if there is one of the same interval.
+    /// Compares the leader's checksum with this replica's, if it has one for the same interval.
     ///
     /// # Errors
     /// [`ReplicaError::Diverged`].
@@ -284,10 +285,11 @@ impl<M: StateMachine> Replica<M> {
 
     /// Saves the state as of `index`, with the replies that may be asked for again. `write` appends
     /// the state itself. A state that its host keeps on disk may be newer, while a restarted node
-    /// still goes through the log: then the bytes say so, and nobody applies those entries twice.
+    /// still replays the log. The bytes then record the newer index, so that no replica applies
+    /// those entries twice.
     ///
     /// # Errors
-    /// What `write` says.
+    /// The error of `write`.
     pub fn save<E>(
         &self,
         index: LogIndex,
@@ -299,12 +301,12 @@ impl<M: StateMachine> Replica<M> {
         Ok(bytes)
     }
 
-    /// Goes on from what [`save`](Self::save) gave, here or on another node. `read` puts the saved
-    /// state in the place of the own, and is told up to which entry that is; it is not called if
-    /// the own one is as new, as with a state that the host keeps on disk.
+    /// Restores the bytes that [`save`](Self::save) returned, here or on another node. `read`
+    /// replaces the state with the saved one, and gets the index of the last entry in it. It is not
+    /// called if this replica is at least as new, as with a state that the host keeps on disk.
     ///
     /// # Errors
-    /// [`ReplicaError::State`], and what `read` says.
+    /// [`ReplicaError::State`], or the error of `read`.
     pub fn restore(
         &mut self,
         bytes: &[u8],
@@ -332,29 +334,29 @@ fn split(bytes: &[u8]) -> Option<(LogIndex, Vec<SavedReply>, &[u8])> {
     Some((index, codec::decode_large(replies).ok()?, state))
 }
 
-/// What a snapshot of the log holds of a state that is too large for it and stays with the hosts.
+/// The placeholder in a snapshot for a state that is too large for it and stays with the hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeptApart<'a> {
-    /// The state must hold the log at least up to there.
+    /// The state must include the log at least up to this entry.
     pub index: LogIndex,
     /// The length of the state when the snapshot was taken.
     pub len: u64,
-    /// What [`Replica::save`] gave, with no bytes of the state: the replies, for
+    /// The output of [`Replica::save`] without the bytes of the state: the replies, for
     /// [`Replica::restore`].
     pub head: &'a [u8],
 }
 
-/// A marker in the place where a saved state has its index. No entry has this one.
+/// A marker in the place where a saved state has its index. No entry has this index.
 const KEPT_APART: [u8; 8] = [0xff; 8];
 
-/// Says in a snapshot that a state of `len` bytes is kept apart; `head` is what [`Replica::save`]
-/// gave when nothing was written.
+/// Encodes the placeholder for a state of `len` bytes that is kept outside the snapshot. `head` is
+/// the output of [`Replica::save`] with a `write` that writes nothing.
 #[must_use]
 pub fn keep_apart(head: &[u8], len: u64) -> Vec<u8> {
     [&KEPT_APART[..], &len.to_le_bytes(), head].concat()
 }
 
-/// What a snapshot holds of a state that is kept apart; `None` if the state itself is in there.
+/// Decodes the placeholder of a state that is kept apart; `None` if `saved` holds the state itself.
 #[must_use]
 pub fn kept_apart(saved: &[u8]) -> Option<KeptApart<'_>> {
     let (len, head) = codec::borrow_first(saved.strip_prefix(&KEPT_APART)?)?;
@@ -378,7 +380,7 @@ pub fn write_state<M: Serialize>(state: &M, bytes: &mut Vec<u8>) -> Result<(), R
     codec::try_encode(state, bytes).map_err(ReplicaError::Encoding)
 }
 
-/// Reads it again, for [`Replica::restore`].
+/// Decodes a state that [`write_state`] wrote, for [`Replica::restore`].
 ///
 /// # Errors
 /// [`ReplicaError::State`].
@@ -397,7 +399,7 @@ mod tests {
 
     use super::*;
 
-    /// Remembers what it was told.
+    /// Stores each command as a line.
     #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
     struct Lines(Vec<String>);
 
@@ -482,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn restored_replica_goes_on_where_the_saved_one_was() {
+    fn restored_replica_continues_from_the_saved_state() {
         let mut replica = Replica::new(Lines::default(), LogIndex(0));
         let replies = [(3, "a"), (5, "b")].map(|(at, line)| apply(&mut replica, at, line));
         let bytes = replica.save(LogIndex(9), write_state).unwrap();
@@ -532,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn state_that_is_newer_than_the_snapshot_brings_its_own_index() {
+    fn state_that_is_newer_than_the_snapshot_keeps_its_own_index() {
         let mut on_disk = Replica::new(Lines(vec!["a".into()]), LogIndex(7));
         let bytes = on_disk.save(LogIndex(4), write_state).unwrap();
         let mut other = Replica::new(Lines::default(), LogIndex(0));
@@ -557,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn other_replies_to_the_same_entries_are_noticed() {
+    fn different_replies_to_the_same_entries_are_detected() {
         let mut replicas = [0, 0, 1].map(|_| Replica::new(Lines::default(), LogIndex(0)));
         let mut ended = [None; 3];
         for index in 1..=INTERVAL + 1 {

@@ -3,8 +3,8 @@
 //! The control state remembers the last request of each client, and in which entry it took effect;
 //! this module keeps what the machine replied to that entry.
 //!
-//! * I1. There is a reply for the last request of each of the [`CLIENTS_MAX`] clients that were
-//!   heard last, unless newer replies have more than [`BYTES_MAX`] bytes. The control state may
+//! * I1. There is a reply for the last request of each of the [`CLIENTS_MAX`] most recently active
+//!   clients, unless newer replies have more than [`BYTES_MAX`] bytes. The control state may
 //!   remember an older request, whose repetition then has no effect and no reply.
 
 use alloc::collections::BTreeMap;
@@ -57,7 +57,7 @@ impl Replies {
             .collect()
     }
 
-    /// Takes the saved replies that are newer than the own one to the same client.
+    /// Adds each saved reply that is newer than this replica's reply to the same client.
     pub(super) fn merge(&mut self, saved: Vec<SavedReply>) {
         for (index, client, reply) in saved {
             if self.last.get(&client).is_none_or(|own| *own < index) {

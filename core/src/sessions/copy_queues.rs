@@ -12,8 +12,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use super::SessionId;
 use crate::id::NodeId;
 
-/// The copies in flight that the receivers share. One that has sent more than its new share keeps
-/// those, so the total can be higher.
+/// The copies in flight that the receivers share. A receiver whose share shrinks keeps the copies
+/// that are in flight, so the total can be higher.
 pub(super) const COPIES_MAX: usize = 256;
 
 /// The queue of each receiver. A session is in at most one, and none is empty.

@@ -1,10 +1,9 @@
 //! Sessions that outlive the node they run on.
 //!
 //! A session is what a host remembers of one client: a state, the number of the last request it has
-//! done, and its last replies. The owner of the session's bucket answers for it, and passes each
-//! change on to the backup before it says that the change is saved. Both are named by the control
-//! log ([`Buckets`](crate::control::sessions::Buckets)); the sessions themselves never pass through
-//! it.
+//! done, and its last replies. The owner of the session's bucket serves it, and copies each change
+//! to the backup before it reports the change as saved. The control log names both nodes
+//! ([`Buckets`](crate::control::sessions::Buckets)); the sessions themselves never pass through it.
 //!
 //! Example: the host of n1 runs the session `s` of a client; its bucket is on n2, with n3 as the
 //! backup.
@@ -23,10 +22,10 @@
 //!
 //! * I1: owner and backup both hold every change that was confirmed as saved, unless no other node
 //!   lives.
-//! * I2: a backup takes copies under the epoch in force only. An owner that was replaced and does
-//!   not know it can therefore save nothing, nor say that a session is lost. Saves with `may_lag`
-//!   are exempt from I1 and I2, up to `LAG_MAX` changes in a bucket. So is a bucket whose owner and
-//!   backup were cut off and replaced together: they go on, and all that they hold is lost.
+//! * I2: a backup accepts copies under the epoch in force only. An owner that was replaced and does
+//!   not know it can therefore save nothing, nor report a session as lost. Saves with `may_lag` are
+//!   exempt from I1 and I2, up to `LAG_MAX` changes in a bucket. So is a bucket whose owner and
+//!   backup were cut off and replaced together: they keep serving, and all their sessions are lost.
 //! * I3: a session has one holder, the last to open or resume it; others can save nothing.
 //! * I4: a request takes effect once: a save with a number that is done changes nothing. If it
 //!   differs from the first save, its holder has a stale state, and must not reply to the client.
@@ -89,28 +88,28 @@ const UNCONFIRMED_MAX: usize = 256;
 const MOVE_BATCH: Duration = Duration::from_millis(20);
 /// A switchover that the log has not decided is proposed again after this long.
 const SWITCHOVER_AGAIN: Duration = Duration::from_secs(1);
-/// How often idle sessions are looked for.
+/// The interval of the scan for idle sessions.
 const IDLE_SCAN: Duration = Duration::from_secs(60);
 
 /// What a host asks the owner to do with a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Request {
-    /// Begin it. If its bucket moves before the answer, it counts as lost: begin another one.
+    /// Open the session. If its bucket moves before the answer, it counts as lost: open another.
     Open,
-    /// Resume it, and replace its last holder.
+    /// Resume the session, and replace its last holder.
     Resume,
-    /// A request of the client is done.
+    /// Save the result of a request of the client.
     Save {
         /// Its number, higher than any before.
         sequence: u64,
         /// The state after it.
         state: Payload,
-        /// What the client is told.
+        /// The reply to the client.
         reply: Payload,
-        /// Answer before the backup has it, as long as it lags by few changes.
+        /// Answer before the backup has the change, as long as the backup lags by few changes.
         may_lag: bool,
     },
-    /// End it.
+    /// End the session.
     End,
 }
 
@@ -119,7 +118,7 @@ pub enum Request {
 pub struct Ask {
     /// The session it concerns.
     pub session: SessionId,
-    /// Who holds it, or wants to.
+    /// The session's holder, or the one that wants to become it.
     pub holder: Holder,
     /// What the holder asks for.
     pub request: Request,
@@ -128,23 +127,23 @@ pub struct Ask {
 /// The answer to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Answer {
-    /// The asker holds the session; this is its saved state.
+    /// The requester holds the session; this is its saved state.
     Held(Record),
-    /// It is saved.
+    /// The change is saved.
     Saved,
-    /// It has ended.
+    /// The session has ended.
     Ended,
     /// There is no such session: it has ended, or its owner and its backup are gone.
     Lost,
     /// Another holder has resumed it since.
     Moved,
-    /// The bucket holds as many sessions or bytes as it may, or too many requests wait here.
+    /// The bucket holds its maximum of sessions or bytes, or too many requests wait here.
     Full,
-    /// The asked node does not answer for this bucket, or not now: ask its owner.
+    /// The asked node does not serve this bucket at present: ask its owner.
     NotOwner,
 }
 
-/// What nodes tell each other about sessions.
+/// The messages between nodes about sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message {
     /// A request to the owner of a bucket.
@@ -154,7 +153,7 @@ pub enum Message {
         /// Since which entry the owner holds the bucket, as far as the sender knows. An owner that
         /// started empty later lacks the sessions opened before, and must not open them again.
         since: Epoch,
-        /// What the owner is to do.
+        /// The request for the owner.
         ask: Ask,
     },
     /// The answer.
@@ -172,10 +171,10 @@ pub enum Message {
         session: SessionId,
         /// Identifies the change.
         stamp: Stamp,
-        /// What it is now; `None` when it has ended.
+        /// The session after the change; `None` when it has ended.
         record: Option<Record>,
     },
-    /// The backup has it.
+    /// The backup confirms a copy.
     Copied {
         /// The epoch that the copy was made under.
         epoch: Epoch,
@@ -187,8 +186,8 @@ pub enum Message {
 }
 
 impl Message {
-    /// The priority it is sent with. Short answers overtake: behind the copies for the other
-    /// direction they would pause for so long that their receiver sends everything again.
+    /// The priority it is sent with. Short answers get a higher one: queued behind the copies for
+    /// the other direction, they would arrive so late that their receiver retransmits everything.
     #[must_use]
     pub fn priority(&self) -> Priority {
         match self {
@@ -202,19 +201,19 @@ impl Message {
     }
 }
 
-/// What the machine receives.
+/// The inputs of [`Sessions`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Time has passed.
     Tick,
-    /// The host asks something about a session.
+    /// A request of the host about a session.
     Ask {
         /// Identifies the reply.
         ticket: Ticket,
-        /// What the owner is to do.
+        /// The request for the owner.
         ask: Ask,
     },
-    /// The host waits no longer for what it asked. It may have been done.
+    /// The host has stopped waiting for a request. The request may still have taken effect.
     Abandoned {
         /// The ticket of its request.
         ticket: Ticket,
@@ -233,7 +232,7 @@ pub enum Input {
     Placed(Vec<(u16, Bucket)>),
 }
 
-/// What the machine wants done.
+/// The outputs of [`Sessions`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
     /// Send to another node. May be lost, but not overtaken by a later message of its priority.
@@ -250,7 +249,7 @@ pub enum Output {
         /// The owner's answer.
         answer: Answer,
     },
-    /// Put a command through the control log. Its outcome does not matter: what it changes comes as
+    /// Put a command through the control log. Its outcome does not matter: its changes arrive as
     /// [`Input::Placed`].
     Propose(SessionCommand),
 }
@@ -261,20 +260,20 @@ pub enum Output {
 pub struct Status {
     /// Whether the cluster has placed buckets, on this node or on others.
     pub is_started: bool,
-    /// Buckets that this node answers for.
+    /// Buckets that this node owns.
     pub buckets: usize,
     /// Those of them that have no backup, and so cannot be handed over.
     pub without_backup: usize,
     /// Buckets that it keeps copies of for others, as their backup or target.
     pub backups: usize,
-    /// Sessions in the buckets that it answers for.
+    /// Sessions in the buckets that it owns.
     pub sessions: usize,
     /// Those whose last change the backup does not have yet.
     pub uncopied: usize,
     /// How long copying them will take at the pace so far; `None` when nothing is to be copied, or
-    /// nothing was yet.
+    /// nothing was copied yet.
     pub copied_in: Option<Duration>,
-    /// Sessions that have come to this node because their owner was gone or has handed them over.
+    /// Sessions that have moved to this node because their owner was gone or has handed them over.
     pub migrated: u64,
 }
 
@@ -336,8 +335,8 @@ impl Copying {
     }
 }
 
-/// The sessions of one node: those that it answers for, those it keeps copies of, and the requests
-/// of its own host.
+/// The sessions of one node: those that it owns, those it keeps copies of, and the requests of its
+/// own host.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Sessions {
     me: Peer,
@@ -358,7 +357,7 @@ pub struct Sessions {
     // As an owner.
     copies: BTreeMap<SessionId, Copying>,
     copy_again: Timers<SessionId>,
-    /// Apart from those of requests, which include the wait for a lost copy.
+    /// Separate from the round trips of requests, which include the wait for a lost copy.
     copy_round_trips: RoundTrips,
     queues: CopyQueues,
     /// The copies that only show whether their receivers are alive; see `queue_marker`.
@@ -463,7 +462,7 @@ impl Sessions {
         }
     }
 
-    /// When to be stepped next.
+    /// When the next [`Input::Tick`] is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         let why = Wake::Session;
@@ -546,7 +545,7 @@ impl Sessions {
     fn on_message(&mut self, cx: &mut Context, from: NodeId, message: Message) {
         match message {
             Message::Ask { number, since, ask } => {
-                // A node speaks only for the clients that are connected to it.
+                // A node may send requests only for the clients that are connected to it.
                 if ask.holder.peer.node == from {
                     self.on_ask(cx, (from, number), since, ask);
                 }
@@ -655,7 +654,7 @@ impl Sessions {
             self.ask_round_trips.on_answer(cx.now, from, sent_at);
         }
         if answer == Answer::NotOwner {
-            // One of the two has not applied the placement yet.
+            // This node or the asked one has not applied the placement yet.
             let again_at = backoff(cx.now, asking.since, NOT_OWNER_AGAIN);
             return self.ask_again.set(ticket, again_at);
         }
@@ -856,7 +855,7 @@ impl Sessions {
         self.copies.remove(&session)
     }
 
-    /// Ends the own sessions that were unused for [`IDLE`].
+    /// Ends the owned sessions that were unused for [`IDLE`].
     fn end_idle(&mut self, cx: &mut Context) {
         let mut idle = Vec::new();
         for (number, bucket) in self.owned() {
@@ -989,8 +988,8 @@ impl Sessions {
             let number = ask.session.bucket();
             if changed.contains(&number) {
                 *since = cx.now;
-                // The former owner may have opened it, and all that held it may be gone. To open it
-                // again would give an empty session to a client that knows a fuller one.
+                // The former owner may have opened it, and all its replicas may be gone. Opening it
+                // again would give an empty session to a client that has saved state in it.
                 let may_be_lost = ask.request == Request::Open && moved.contains(&number);
                 affected.push((*ticket, may_be_lost));
             }
@@ -1048,7 +1047,7 @@ impl Sessions {
             if is_awaited || self.copy_again.moment(&session).is_some() {
                 self.send_copy(cx, session);
             }
-            // It may be in the queue of a node that is no receiver any more.
+            // It may be in the queue of a node that is no longer a receiver.
             if !self.markers.contains_key(&session) {
                 self.queue_copy(session);
             }
@@ -1122,9 +1121,10 @@ impl Sessions {
     }
 }
 
-/// When to send again what has had no answer `since` then. The first repetitions come soon, because
-/// the receiver may only have lacked the placement, and now have it. Later ones come more and more
-/// rarely: the message probably waits in a queue, which repetitions only make longer.
+/// When to retransmit a message that has been unanswered from `since` on. The first repetitions
+/// come soon, because the receiver may only have lacked the placement, and now have it. Later ones
+/// come more and more rarely: the message probably waits in a queue, which repetitions only make
+/// longer.
 fn backoff(now: Time, since: Time, pause_min: Duration) -> Time {
     now + (now.since(since) / 2).clamp(pause_min, AGAIN_MAX)
 }

@@ -1,4 +1,4 @@
-//! One session: its name, its holder, its state and its last replies.
+//! One session: its id, its holder, its state and its last replies.
 
 use alloc::collections::BTreeMap;
 use core::fmt;
@@ -20,7 +20,7 @@ pub const REPLIES_BYTES_MAX: usize = 64 * 1024;
 /// The bits of an id below those that name the bucket.
 const BUCKET_SHIFT: u32 = 118;
 
-/// The name of a session: 128 random bits, shown as 32 hexadecimal digits. The first ten bits name
+/// The id of a session: 128 random bits, shown as 32 hexadecimal digits. The first ten bits name
 /// its bucket, so that the sessions of a bucket sort together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub u128);
@@ -32,7 +32,7 @@ impl SessionId {
         u16::try_from(self.0 >> BUCKET_SHIFT).unwrap_or(u16::MAX)
     }
 
-    /// All names of a bucket.
+    /// All ids of a bucket.
     pub(super) fn all_of(bucket: u16) -> RangeInclusive<SessionId> {
         let first = u128::from(bucket) << BUCKET_SHIFT;
         SessionId(first)..=SessionId(first | ((1 << BUCKET_SHIFT) - 1))
@@ -45,7 +45,7 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// A text that names no session.
+/// The error for a text that is not a session id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a session is named by 32 hexadecimal digits")]
 pub struct NoSessionId;
@@ -60,7 +60,7 @@ impl FromStr for SessionId {
     }
 }
 
-/// Who holds a session: one `open` or `resume` of one process.
+/// The holder of a session: one `open` or `resume` of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Holder {
     /// The boot whose host opened or resumed the session.
@@ -69,7 +69,7 @@ pub struct Holder {
     pub number: u64,
 }
 
-/// The place of a change among all changes of a session. Those of a later owner come later.
+/// Orders the changes of a session. The changes of a later owner sort later.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -83,17 +83,17 @@ pub struct Stamp {
 /// A session as it was last saved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Record {
-    /// Who may change it.
+    /// The only holder that may change it.
     pub holder: Holder,
     /// The last request that is done; 0 before the first.
     pub sequence: u64,
-    /// What the host keeps of the client.
+    /// The state that the host keeps for the client.
     pub state: Payload,
     /// The last replies, by the numbers of their requests.
     pub replies: BTreeMap<u64, Payload>,
 }
 
-/// What a host does with a request that a client makes, or makes again.
+/// How a host must handle a client's new or repeated request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Turn {
     /// It is the next request: execute it.
@@ -102,9 +102,9 @@ pub enum Turn {
     Done(Payload),
     /// It is done, so long ago that the reply is not remembered.
     Forgotten,
-    /// Requests before it are missing: the client must make them again, from this number on.
+    /// Requests before it are missing: the client must send them again, from this number on.
     Early {
-        /// The next one to do.
+        /// The number of the next request to execute.
         next: u64,
     },
 }
@@ -147,14 +147,14 @@ impl Record {
         }
     }
 
-    /// Whether a request was done before with another result. Another holder had the session for
-    /// a moment and did it, and the present holder does not know that.
+    /// Whether a request was executed before with a different result. Another holder had the
+    /// session briefly and executed it, and the present holder does not know that.
     pub(super) fn conflicts_with(&self, sequence: u64, state: &Payload, reply: &Payload) -> bool {
         let is_other_state = sequence == self.sequence && self.state != *state;
         sequence <= self.sequence && (self.replies.get(&sequence) != Some(reply) || is_other_state)
     }
 
-    /// A request is done; false if it was before.
+    /// Records a request as done. Returns false, and changes nothing, if it was done already.
     pub fn save(&mut self, sequence: u64, state: &Payload, reply: &Payload) -> bool {
         if sequence <= self.sequence {
             return false;

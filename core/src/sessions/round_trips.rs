@@ -1,4 +1,4 @@
-//! Tells a message that waits in a queue from one that is lost.
+//! Distinguishes a message that waits in a queue from one that is lost.
 //!
 //! With fixed timeouts, a queue that is longer than the timeout fills up with retransmissions, and
 //! most of the link carries duplicates. So a message is not sent again while other answers of its

@@ -25,8 +25,8 @@ pub(super) struct Stored {
 
 impl Store {
     /// The owner executes a request. Returns the answer, and whether the backup must learn of it.
-    /// That a session does not exist is true only if the backup agrees, since this owner may have
-    /// been replaced.
+    /// The answer that a session does not exist needs the backup's confirmation, since this owner
+    /// may have been replaced.
     pub(super) fn execute(&mut self, now: Time, stamp: Stamp, ask: &Ask) -> (Answer, bool) {
         let is_full = self.records.len() >= SESSIONS_MAX || self.bytes >= BUCKET_BYTES_MAX;
         let Some(stored) = self.records.get_mut(&ask.session) else {
@@ -64,7 +64,7 @@ impl Store {
                 let mut saved = record.clone();
                 let is_changed = saved.save(*sequence, state, reply);
                 let bytes = self.bytes - record.bytes() + saved.bytes();
-                // A session that does not grow goes on in a full bucket.
+                // A full bucket still accepts a save that does not grow the session.
                 if !saved.is_within_bounds() || bytes > BUCKET_BYTES_MAX.max(self.bytes) {
                     return (Answer::Full, false);
                 }

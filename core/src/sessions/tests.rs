@@ -21,7 +21,7 @@ struct Cluster {
     proposed: Vec<SessionCommand>,
     answers: BTreeMap<u64, Answer>,
     next: u64,
-    /// Nobody hears these, and they hear nobody.
+    /// These nodes can neither send nor receive.
     cut: BTreeSet<u64>,
 }
 
@@ -178,7 +178,7 @@ impl Cluster {
 }
 
 #[test]
-fn session_goes_on_elsewhere_with_its_last_saved_state() {
+fn session_resumes_elsewhere_with_its_last_saved_state() {
     let mut cluster = Cluster::new();
     let (first, second) = (holder(3, 1), holder(4, 1));
     cluster.held(3, first, Request::Open);
@@ -213,7 +213,7 @@ fn new_owner_without_a_backup_counts_migrated_sessions_once() {
 }
 
 #[test]
-fn owner_that_was_replaced_can_neither_save_nor_say_that_a_session_is_lost() {
+fn owner_that_was_replaced_can_neither_save_nor_report_a_session_as_lost() {
     let mut cluster = Cluster::new();
     cluster.held(1, holder(1, 1), Request::Open);
     // n1 is cut off and knows nothing of the new owner.
@@ -235,7 +235,7 @@ fn owner_that_was_replaced_can_neither_save_nor_say_that_a_session_is_lost() {
 }
 
 #[test]
-fn session_whose_owner_and_backup_are_gone_is_lost_and_said_to_be() {
+fn session_whose_owner_and_backup_are_gone_is_reported_as_lost() {
     let mut cluster = Cluster::new();
     cluster.held(3, holder(3, 1), Request::Open);
     cluster.cut.extend([1, 2]);
@@ -250,9 +250,9 @@ fn session_whose_owner_and_backup_are_gone_is_lost_and_said_to_be() {
     );
 }
 
-/// n4 hears no answer to its wish for a session, which n1 and n2 have begun and then lost.
+/// n4 gets no answer to its `Open` of a session, which n1 and n2 have opened and then lost.
 #[test]
-fn lost_session_is_not_begun_again_by_a_late_question() {
+fn lost_session_is_not_reopened_by_a_late_request() {
     let mut cluster = Cluster::new();
     cluster.cut.insert(4);
     let waiting = cluster.ask(4, holder(4, 1), Request::Open);
@@ -279,7 +279,7 @@ fn backup_lags_by_few_changes_also_when_all_are_of_one_session() {
 }
 
 #[test]
-fn question_that_nobody_waits_for_takes_no_session_away() {
+fn abandoned_request_takes_no_session_away() {
     let mut cluster = Cluster::new();
     cluster.held(4, holder(4, 1), Request::Open);
     cluster.cut.insert(3);
@@ -448,7 +448,7 @@ fn owner_without_a_backup_keeps_answering_when_it_is_asked_to_hand_over() {
 }
 
 #[test]
-fn lost_messages_are_repeated_and_every_question_is_answered_once() {
+fn lost_messages_are_repeated_and_every_request_is_answered_once() {
     let random = &mut Seed::from_number(1).stream(Stream::Workload);
     let mut cluster = Cluster::new();
     cluster.held(3, holder(3, 1), Request::Open);
@@ -476,8 +476,8 @@ fn lost_messages_are_repeated_and_every_question_is_answered_once() {
     assert_eq!(record.sequence, 20);
 }
 
-/// n3 opens a session and is cut off before the answer. The client goes on at n4. Then all that
-/// held the session are gone, and n1 answers for the bucket again. n3 does not know it, and asks
+/// n3 opens a session and is cut off before the answer. The client continues at n4. Then all
+/// replicas of the session are gone, and n1 owns the bucket again. n3 does not know it, and asks
 /// again.
 #[test]
 fn late_open_does_not_bring_a_lost_session_back_empty() {

@@ -41,7 +41,7 @@ impl Running {
         matches!(self.phase, Phase::Finishing { .. })
     }
 
-    /// The log never decides about one with a single participant, which may wait for long.
+    /// The log never decides a transaction with a single participant, which may wait for long.
     fn may_need_decision(&self) -> bool {
         !self.is_finishing() && self.phase != Phase::Preparing { is_alone: true }
     }
@@ -58,7 +58,7 @@ struct ParticipantState {
     boot: u64,
     /// `None` once it has voted yes, or the transaction has ended.
     operations: Option<Vec<Payload>>,
-    /// It has said since the last `Prepare` that it has the operations.
+    /// It has reported since the last `Prepare` that it has the operations.
     is_preparing: bool,
     /// How often the operations were sent.
     copies: u8,
@@ -69,7 +69,7 @@ struct ParticipantState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Phase {
-    /// Votes are missing. With one participant from the beginning, that one decides.
+    /// Votes are missing. If there was only one participant from the start, it decides alone.
     Preparing { is_alone: bool },
     /// The commit is proposed to the log. An earlier proposal may already have committed it.
     Committing { is_repeated: bool },
@@ -146,7 +146,7 @@ impl Coordinator {
             return true;
         }
         // The log would fill up, and then refuse commits while participants hold their locks. If
-        // the stall lasts, a participant hangs, and the others go on in a new epoch.
+        // the stall lasts, a participant hangs, and new transactions use a new epoch.
         if let Some(since) = self.settle_stalled_since() {
             if now < since + VOTE_TIMEOUT {
                 return false;
@@ -174,8 +174,9 @@ impl Coordinator {
         self.epoch.is_some() && self.next.saturating_sub(self.settled) >= 2 * NUMBERS_MAX as u64
     }
 
-    /// `Settle` can pass only [`NUMBERS_MAX`] unfinished transactions. If one more causes a
-    /// backlog, returns when it began. Those that wait for votes or for the log end by themselves.
+    /// `Settle` can skip only [`NUMBERS_MAX`] unfinished transactions. If one more causes a
+    /// backlog, returns when that transaction began. Those that wait for votes or for the log end
+    /// by themselves.
     fn settle_stalled_since(&self) -> Option<Time> {
         let epoch = self.epoch.filter(|_| self.has_unsettled_backlog())?;
         let oldest = self.running_in(epoch).map(|(_, it)| it);
@@ -282,7 +283,7 @@ impl Coordinator {
     }
 
     /// Sends or retransmits what the phase waits for. Participants that have voted learn from it
-    /// that this node lives, so they do not ask the log.
+    /// that this node is alive, so they do not ask the log.
     fn send(&mut self, cx: &mut Context, transaction: TransactionId) {
         let Some(running) = self.running.get_mut(&transaction) else {
             return;
@@ -434,7 +435,7 @@ impl Coordinator {
         {
             match decision {
                 Decision::Committed => self.finish(cx, id, Outcome::Committed),
-                // It ended so long ago that even its participants have learned how.
+                // It ended so long ago that its participants already know the outcome.
                 Decision::Forgotten | Decision::Unopened | Decision::Settled if is_repeated => {
                     running.participants.clear();
                     self.finish(cx, id, Outcome::Unknown);
@@ -511,8 +512,9 @@ impl Coordinator {
     }
 
     /// The log has no room for a commit. A `Settle` was lost, or a slow transaction holds back the
-    /// decisions after it and would find no room itself. So this `Settle` passes the slow ones. The
-    /// log aborts them unless it has committed them, and says so in the answer to their commit.
+    /// decisions after it and would find no room itself. So this `Settle` goes past the slow ones.
+    /// The log aborts them unless it has committed them, and reports that in the answer to their
+    /// commit.
     fn on_log_full(&mut self, cx: &mut Context, id: TransactionId) {
         let own = self.running_in(id.epoch);
         let is_committing = |it: &Running| matches!(it.phase, Phase::Committing { .. });
@@ -544,7 +546,8 @@ impl Coordinator {
         }
     }
 
-    /// A participant that has not voted never will. One that has asks the log when it is back.
+    /// A participant is gone. If it has not voted, it never will. If it has, it asks the log when
+    /// it is back.
     pub(super) fn on_gone(&mut self, cx: &mut Context, peer: Peer) {
         let gone = || Abort::Gone { node: peer.node };
         let is_gone = |it: &Peer| it.node == peer.node && it.boot <= peer.boot;

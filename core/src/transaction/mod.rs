@@ -1,26 +1,26 @@
 //! Transactions over several nodes: two-phase commit with presumed abort.
 //!
-//! The coordinator asks all participants to prepare. If all say yes, it has the control log commit
-//! the transaction; that entry is the only thing that does
+//! The coordinator asks all participants to prepare. If all vote yes, it proposes the commit to the
+//! control log; only that entry commits the transaction
 //! ([`Transactions`](crate::control::transactions::Transactions)). Then it tells the participants.
-//! To abort it tells them so, and writes nothing.
+//! To abort, it only tells the participants, and writes nothing.
 //!
 //! Example: n1 coordinates a transfer from n2 to n3.
 //!
-//! 1. n1 sends `Prepare e12-7` to both. Their hosts write down what they are to do, and lock it.
+//! 1. n1 sends `Prepare e12-7` to both. Their hosts persist their operations, and take their locks.
 //!    Both vote yes, and are in doubt from then on: neither may decide by itself.
 //! 2. Entry 40 commits `e12-7`. n1 tells its host, n2 and n3 so. n2 carries it out and confirms.
-//! 3. n1 dies before n3 hears of it. n3 proposes to resolve `e12-7` and to close epoch 12. The log
-//!    says: committed. Had entry 40 not been there, `e12-7` and all others that n1 had not
-//!    committed would be aborted from then on, and could never be committed.
+//! 3. n1 dies before n3 learns the outcome. n3 proposes to resolve `e12-7` and to close epoch 12.
+//!    The log answers "committed". Had entry 40 not been there, `e12-7` and all others that n1 had
+//!    not committed would be aborted from then on, and could never be committed.
 //!
-//! * I1: a participant carries out only what the log has decided, or what its coordinator, which
-//!   alone can commit, has given up.
-//! * I2: a host has said yes before its node votes yes.
+//! * I1: a participant finishes a transaction only as the log has decided, or after its
+//!   coordinator, which alone can commit it, has aborted it.
+//! * I2: a node votes yes only after its host has prepared.
 //! * I3: a participant is in doubt only while it reaches neither the coordinator nor a majority.
 //! * I4: a participant prepares nothing of an epoch that the log has not given to the coordinator,
-//!   or has replaced: what the log has forgotten could stay in doubt for ever.
-//! * I5: a participant takes the end of a transaction only from the process that asked it to
+//!   or has replaced: a transaction that the log has forgotten could stay in doubt for ever.
+//! * I5: a participant accepts the outcome of a transaction only from the process that asked it to
 //!   prepare, or from the log.
 //!
 //! Two short cuts: a participant that only reads leaves after its vote unless it is alone, and a
@@ -50,25 +50,25 @@ use crate::payload::Payload;
 use crate::time::{Deadline, Time};
 use crate::transport::Priority;
 
-/// Undecided transactions that this node coordinates at a time. Up to as many with a single
-/// participant do not count, unless the new one has that participant. It also begins none with a
-/// participant that has not confirmed this many decisions.
+/// Undecided transactions that this node coordinates at a time. Up to as many more with a single
+/// participant do not count, unless the new transaction includes that participant. The node also
+/// begins no transaction with a participant that has not confirmed this many decisions.
 pub const COORDINATED_MAX: usize = 1024;
 /// Transactions that this node takes part in at a time.
 pub const PREPARED_MAX: usize = 16 * 1024;
 /// An unanswered message is retransmitted after this long.
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a participant says when it is asked to prepare.
+/// A participant's answer to a request to prepare.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Vote {
     /// It has prepared, and can commit even after a crash.
     Yes,
-    /// It has only read, and its host hears no more of the transaction.
+    /// It has only read, and its host gets no further call for the transaction.
     ReadOnly,
     /// It cannot prepare, so the transaction aborts.
     No {
-        /// Why, for the caller of the transaction. It is cut to 4 KiB.
+        /// The reason, for the caller of the transaction. It is cut to 4 KiB.
         why: String,
     },
 }
@@ -83,7 +83,7 @@ pub enum Outcome {
         /// What made it abort.
         why: Abort,
     },
-    /// Its only participant died, or was taken for dead, before it said how the transaction ended.
+    /// Its only participant died, or was taken for dead, before it reported the outcome.
     Unknown,
     /// Too many transactions are under way here, or wait for one of its participants. This one has
     /// not begun.
@@ -117,20 +117,20 @@ pub enum Abort {
     /// The log has aborted it: participants have lost contact with this node, this node was taken
     /// for dead, or the decisions of later transactions left no room for this one's.
     #[error(
-        "its participants had lost contact with the node that coordinated it, that one was \
+        "its participants had lost contact with the node that coordinated it, that node was \
          taken for dead, or the log had no room for its decision"
     )]
     Resolved,
 }
 
-/// What coordinators and participants tell each other.
+/// The messages between coordinators and participants.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Message {
-    /// Coordinator to participant: can you do this?
+    /// Coordinator to participant: prepare this transaction and vote.
     Prepare {
         /// The transaction to prepare.
         transaction: TransactionId,
-        /// Who coordinates it.
+        /// The boot that coordinates it.
         coordinator: Peer,
         /// Which boot of the participant is asked. A later one knows nothing of it.
         boot: u64,
@@ -144,7 +144,7 @@ pub enum Message {
     Vote {
         /// The transaction that the vote is about.
         transaction: TransactionId,
-        /// The vote. A lone participant that says yes has carried it out.
+        /// The vote. A lone participant that votes yes has already committed.
         vote: Vote,
     },
     /// Coordinator to participant: how it ended.
@@ -173,8 +173,8 @@ pub enum Message {
 
 impl Message {
     /// The priority it is sent with. A participant's answers overtake the operations that its node
-    /// sends as a coordinator: behind them they would come so late that every `Prepare` is sent
-    /// again. All messages of one direction share a priority, and so keep their order.
+    /// sends as a coordinator: queued behind those, they would arrive so late that every `Prepare`
+    /// is sent again. All messages of one direction share a priority, and so keep their order.
     #[must_use]
     pub fn priority(&self) -> Priority {
         match self {
@@ -187,7 +187,7 @@ impl Message {
     }
 }
 
-/// What the machine receives.
+/// The inputs of [`Transactions`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
     /// Time has passed.
@@ -196,7 +196,7 @@ pub enum Input {
     Begin {
         /// Identifies the reply.
         ticket: Ticket,
-        /// What each participant is to do.
+        /// The operations of each participant.
         operations: BTreeMap<Peer, Vec<Payload>>,
     },
     /// A message of another node.
@@ -215,7 +215,7 @@ pub enum Input {
     },
     /// A process is dead or has left.
     Gone(Peer),
-    /// The host has prepared a transaction, or says that it cannot.
+    /// The host has prepared a transaction, or reports that it cannot.
     Prepared {
         /// The transaction of the [`Output::Prepare`].
         transaction: TransactionId,
@@ -235,16 +235,16 @@ pub enum Input {
         /// The transaction that is committed or undone.
         transaction: TransactionId,
     },
-    /// These processes commit under no earlier epochs than these, says the control log.
+    /// From the control log: coordinators, each with the least epoch under which it can commit.
     Coordinators(Vec<(Peer, Epoch)>),
     /// The host has started, with these transactions prepared and not finished.
     Recovered(Vec<TransactionId>),
 }
 
-/// What the machine wants done.
+/// The outputs of [`Transactions`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output {
-    /// Send to another node. May be lost, but not overtaken by what is sent there later.
+    /// Send to another node. May be lost, but not overtaken by a later message of its priority.
     Send {
         /// The receiver.
         to: NodeId,
@@ -260,19 +260,18 @@ pub enum Output {
         /// How it ended.
         outcome: Outcome,
     },
-    /// The host is to prepare a transaction; answered by [`Input::Prepared`], or
-    /// [`Input::Undoing`].
+    /// The host must prepare a transaction; answered by [`Input::Prepared`], or [`Input::Undoing`].
     Prepare {
         /// The transaction to prepare.
         transaction: TransactionId,
-        /// What it is to do.
+        /// The operations for this participant.
         operations: Vec<Payload>,
     },
-    /// The host is to finish a transaction that it has prepared; answered by [`Input::Finished`].
+    /// The host must finish a transaction that it has prepared; answered by [`Input::Finished`].
     Finish {
         /// The transaction to commit or undo.
         transaction: TransactionId,
-        /// Carry it out, or undo it.
+        /// True to commit it, false to undo it.
         commits: bool,
     },
 }
@@ -325,7 +324,7 @@ impl Transactions {
         }
     }
 
-    /// When to be stepped next.
+    /// When the next [`Input::Tick`] is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
         Deadline::earliest(self.coordinator.deadline(), self.participant.deadline())
@@ -337,8 +336,8 @@ impl Transactions {
         self.stats
     }
 
-    /// The transactions that the host has prepared and whose end it does not know, with the moment
-    /// since which that is so.
+    /// The transactions that the host has prepared and not yet finished, each with the time since
+    /// which it has been in doubt.
     pub fn in_doubt(&self) -> impl Iterator<Item = (TransactionId, Time)> {
         self.participant.in_doubt()
     }

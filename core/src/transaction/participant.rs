@@ -13,7 +13,7 @@ use crate::id::{Epoch, NodeId, Peer};
 use crate::payload::Payload;
 use crate::time::{Deadline, Time, Timer, Wake};
 
-/// A participant that hears nothing for this long asks the log.
+/// A participant that receives nothing from the coordinator for this long asks the log.
 const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An ended transaction is forgotten after this long: its coordinator has stopped retransmitting.
@@ -35,7 +35,7 @@ struct Known {
     /// Why the host has refused it. A retransmitted `Prepare` gets the same refusal, or the host
     /// could commit what the coordinator reports as aborted.
     refused: Option<String>,
-    /// The log has said how it ended, not its coordinator.
+    /// Its outcome came from the log, not from its coordinator.
     is_resolved: bool,
     phase: Phase,
 }
@@ -44,7 +44,7 @@ struct Known {
 enum Phase {
     /// The host is preparing it. Its coordinator may have given it up meanwhile.
     Preparing { is_aborted: bool },
-    /// The host has said yes, and must hear how it ended.
+    /// The host has voted yes, and waits for the outcome.
     InDoubt {
         since: Time,
         /// When the log is asked; `None` while an answer is pending, and once the log has forgotten
@@ -105,12 +105,12 @@ impl Epochs {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Participant {
-    /// The host has said what it had prepared before it started.
+    /// The host has reported the transactions that it prepared before this boot.
     is_recovered: bool,
     known: BTreeMap<TransactionId, Known>,
     /// When the log is asked next.
     asking: Timer,
-    /// The epochs about which a question is pending. Their other transactions wait for the answer
+    /// The epochs for which a `Resolve` is pending. Their other transactions wait for the answer
     /// and then share one entry: without a leader, each would otherwise become an entry of its own.
     asked: BTreeSet<Epoch>,
     /// The last boot of each node that is dead or has left.
@@ -148,8 +148,8 @@ impl Participant {
         known.map(|it| it.began).min()
     }
 
-    /// What was prepared before the start is in doubt: its coordinator may have told the last boot
-    /// how it ended. The log is asked at once.
+    /// A transaction that was prepared before this boot is in doubt: its coordinator may have sent
+    /// the outcome to the previous boot. The log is asked at once.
     pub(super) fn on_recovered(&mut self, cx: &mut Context, transactions: Vec<TransactionId>) {
         self.is_recovered = true;
         let (since, ask_at) = (cx.now, Some(cx.now));
@@ -179,7 +179,8 @@ impl Participant {
         let vote = match self.known.get_mut(&transaction) {
             Some(known) if known.coordinator != Some(coordinator) => return,
             Some(known) => match &mut known.phase {
-                // A vote was lost, or others are missing. The coordinator lives, and will decide.
+                // A vote was lost, or others are missing. The coordinator is alive, and will
+                // decide.
                 Phase::InDoubt { since, ask_at } => {
                     *ask_at =
                         ask_at.map(|_| (*since + VOTE_TIMEOUT).min(cx.now + IN_DOUBT_TIMEOUT));
@@ -297,7 +298,7 @@ impl Participant {
         }
     }
 
-    /// The coordinator says how it ended.
+    /// Handles the outcome that the coordinator sends.
     pub(super) fn on_finish(
         &mut self,
         cx: &mut Context,
@@ -305,7 +306,7 @@ impl Participant {
         transaction: TransactionId,
         commits: bool,
     ) {
-        // Before the host has said what it had prepared, "unknown" would be a wrong answer.
+        // Until the host has reported its prepared transactions, "unknown" would be a wrong answer.
         if !self.is_recovered {
             return;
         }
@@ -356,8 +357,8 @@ impl Participant {
         }
     }
 
-    /// Epochs have begun or ended. What was in doubt under earlier ones is decided: the log is
-    /// asked now, before it can forget.
+    /// Epochs have begun or ended. Transactions in doubt under earlier epochs are decided, so the
+    /// log is asked now, before it can forget the decisions.
     pub(super) fn on_coordinators(&mut self, cx: &mut Context, opened: &[(Peer, Epoch)]) {
         let mut boots = BTreeMap::new();
         for (coordinator, epoch) in opened {
@@ -429,7 +430,7 @@ impl Participant {
         self.arm();
     }
 
-    /// Sets the timer to the next question or expiry. This scans all transactions, so a handler
+    /// Sets the timer to the next `Resolve` or expiry. This scans all transactions, so a handler
     /// that adds one deadline only moves the timer up.
     fn arm(&mut self) {
         let next = |(id, known): (&TransactionId, &Known)| match known.phase {
@@ -443,7 +444,7 @@ impl Participant {
         }
     }
 
-    /// The log has said what became of transactions, or has not answered.
+    /// Handles the log's decisions for a `Resolve`, or the lack of an answer.
     pub(super) fn on_resolved(
         &mut self,
         cx: &mut Context,
@@ -472,8 +473,8 @@ impl Participant {
                 Some(Decision::Settled | Decision::Unopened) if known.coordinator.is_some() => {
                     false
                 }
-                // A restored host may hold what it has confirmed since, or what belongs to another
-                // log.
+                // A restored host may hold a transaction that it has confirmed since, or one that
+                // belongs to another log.
                 Some(Decision::Settled | Decision::Unopened | Decision::Forgotten) => continue,
                 None => {
                     *ask_at = Some(cx.now + RETRANSMIT_INTERVAL);

@@ -10,7 +10,7 @@ use crate::control::{Command, Effect, Envelope, State, TransactionEffect};
 use crate::id::{ClientId, Epoch, RequestId};
 use crate::seed::{Random, Seed, Stream};
 
-/// What a host is told to do.
+/// The operation that a host gets.
 const YES: &[u8] = b"yes";
 const NO: &[u8] = b"no";
 const READ: &[u8] = b"read";
@@ -141,7 +141,7 @@ impl Cluster {
         while self.run_once() {}
     }
 
-    /// Time passes until nobody waits for it.
+    /// Runs the cluster for 20 s, in ticks of 500 ms.
     fn settle(&mut self) {
         for _ in 0..40 {
             self.run();
@@ -297,7 +297,7 @@ fn participant_is_in_doubt_only_while_there_is_no_quorum() {
 }
 
 #[test]
-fn restarted_participant_confirms_nothing_before_its_host_has_said_what_it_prepared() {
+fn restarted_participant_confirms_nothing_before_its_host_has_recovered() {
     let mut machine = Transactions::new(peer(2, 2));
     let transaction = TransactionId {
         epoch: Epoch(1),
@@ -318,7 +318,7 @@ fn restarted_participant_confirms_nothing_before_its_host_has_said_what_it_prepa
     assert_eq!(step(finish()), []);
     let asked = step(Input::Recovered(vec![transaction]));
     assert!(matches!(asked[..], [Output::Propose(_)]), "{asked:?}");
-    assert_eq!(step(finish()), [], "anybody could say that");
+    assert_eq!(step(finish()), [], "any node could send that");
     let [Output::Propose(command)] = &asked[..] else {
         unreachable!("it asks the log");
     };
@@ -361,7 +361,7 @@ fn first_answer_of_a_participant_that_is_asked_twice_counts() {
 }
 
 #[test]
-fn late_repetition_of_a_question_does_not_do_a_resolved_transaction_again() {
+fn late_retransmitted_prepare_does_not_redo_a_resolved_transaction() {
     let mut cluster = Cluster::new(3);
     cluster.begin(1, &[(2, YES), (3, YES)]);
     while cluster.hosts[2].prepared.is_empty() || !cluster.messages.is_empty() {
@@ -385,7 +385,7 @@ fn late_repetition_of_a_question_does_not_do_a_resolved_transaction_again() {
 }
 
 #[test]
-fn refusal_that_was_asked_for_twice_leaves_nobody_in_doubt() {
+fn refusal_that_was_asked_for_twice_leaves_no_participant_in_doubt() {
     let mut cluster = Cluster::new(3);
     cluster.begin(1, &[(2, NO), (3, YES)]);
     cluster.run();
@@ -451,7 +451,7 @@ fn reader_that_was_asked_twice_does_not_prevent_the_commit() {
 }
 
 #[test]
-fn participant_takes_the_end_of_a_transaction_from_its_coordinator_only() {
+fn participant_accepts_a_finish_from_its_coordinator_only() {
     let mut cluster = Cluster::new(3);
     cluster.has_quorum = false;
     let (epoch, number) = (Epoch(9), 0);
@@ -498,7 +498,7 @@ fn participant_prepares_nothing_of_an_epoch_that_is_not_its_coordinators() {
     assert!(!ask(3, epoch), "it is that of n1");
     assert!(!ask(3, Epoch(0)), "it never was");
     assert!(ask(3, Epoch(epoch.0 + 9)), "its entry may come");
-    // The log has passed that entry, and gave it to nobody.
+    // The log has passed that entry, and it opened no epoch.
     cluster.proposed.clear();
     let later = (peer(1, 1), Epoch(epoch.0 + 10));
     cluster.step(1, Input::Coordinators(vec![later]));
@@ -644,16 +644,16 @@ fn slow_participant_has_eight_seconds_while_the_coordinator_lives() {
         }
         cluster.now = cluster.now + Duration::from_millis(500);
         (0..3).for_each(|index| cluster.step(index, Input::Tick));
-        assert!(cluster.proposed.is_empty(), "nobody asks the log");
+        assert!(cluster.proposed.is_empty(), "the log is not asked");
     }
     cluster.messages.extend(late);
     cluster.run();
     assert_eq!(cluster.outcomes, [Outcome::Committed]);
 }
 
-/// A liar would hold the locks of a host for ever.
+/// A malicious coordinator would hold the locks of a host for ever.
 #[test]
-fn coordinator_that_repeats_its_question_and_decides_nothing_is_not_waited_for() {
+fn coordinator_that_repeats_its_prepare_and_decides_nothing_is_not_waited_for() {
     let mut cluster = Cluster::new(3);
     let (epoch, number) = (Epoch(9), 0);
     let transaction = TransactionId { epoch, number };
@@ -727,7 +727,7 @@ fn random_crashes_and_losses_never_split_a_decision() {
             assert_eq!(ended.len(), 1, "seed {seed}: {id}");
         }
         let left: usize = cluster.hosts.iter().map(|it| it.prepared.len()).sum();
-        assert_eq!(left, 0, "seed {seed}: somebody is in doubt");
+        assert_eq!(left, 0, "seed {seed}: a node is in doubt");
     }
 }
 
@@ -806,7 +806,7 @@ fn log_keeps_a_commit_for_a_participant_that_answers_nothing_for_long() {
         assert!(cluster.run_once());
     }
     let committed = cluster.first();
-    // Nobody takes n3 for dead, so n1 gets more work for it than the log has room for.
+    // No node declares n3 dead, so n1 gets more work for it than the log has room for.
     cluster.crash(3);
     for nth in 0..18 * COORDINATED_MAX {
         cluster.begin(1, &[(2, NO), (3, YES)]);
@@ -868,7 +868,7 @@ fn long_reason_of_a_refusal_is_cut_between_characters() {
 }
 
 #[test]
-fn transactions_that_come_into_doubt_while_the_log_is_silent_share_one_question() {
+fn transactions_that_come_into_doubt_while_the_log_is_silent_share_one_resolve() {
     let (mut machine, epoch) = (Transactions::new(peer(2, 1)), Epoch(1));
     let mut step = |seconds: u64, input| {
         let mut out = Vec::new();
@@ -1069,7 +1069,7 @@ fn prepare_for_a_silent_lone_participant_is_retransmitted_with_backoff() {
 }
 
 #[test]
-fn what_an_earlier_boot_prepared_is_unfinished_from_the_start() {
+fn transaction_prepared_by_an_earlier_boot_is_unfinished_from_the_start() {
     let id = TransactionId {
         epoch: Epoch(1),
         number: 0,
@@ -1121,7 +1121,7 @@ fn long_operations_are_sent_again_only_while_their_participant_is_silent() {
 #[test]
 fn lone_participant_that_hangs_does_not_stop_the_transactions_of_others() {
     let mut cluster = Cluster::new(4);
-    // Nobody takes n3 for dead.
+    // No node declares n3 dead.
     cluster.crash(3);
     for _ in 0..=COORDINATED_MAX {
         cluster.begin(1, &[(3, YES)]);

@@ -1,11 +1,11 @@
 //! The congestion window: how many bytes may be in flight on a connection. It applies to the node's
 //! bulk, and to the host's classes below `Critical`.
 //!
-//! Priorities order what waits here. They cannot order what waits in the kernel, in a switch or at
-//! the peer, so those queues have to stay short. The window is one and a half times what the path
-//! holds, plus two segments; the path holds its delivery rate times its shortest round trip (BBR,
-//! ACM Queue 14(5) 2016, "Characterizing the Bottleneck"). With 125 MB/s and 1 ms that is
-//! 1.5 × 125 KB + 32 KiB = 220 KB.
+//! Priorities order the frames queued here. They cannot reorder bytes queued in the kernel, in a
+//! switch or at the peer, so those queues have to stay short. The window is one and a half times
+//! what the path holds, plus two segments; the path holds its delivery rate times its shortest
+//! round trip (BBR, ACM Queue 14(5) 2016, "Characterizing the Bottleneck"). With 125 MB/s and 1 ms
+//! that is 1.5 × 125 KB + 32 KiB = 220 KB.
 //!
 //! * The window stays between [`WINDOW_MIN`] and [`WINDOW_MAX`].
 //! * A rate measured while the sender was application-limited can raise the estimate, never lower
@@ -14,7 +14,8 @@
 //!   of what the path holds, so that the next measurement does not include a queue of our own. Half
 //!   would drain nothing, because `High` may send two windows.
 //! * All connections of a node do that at the same time, because they share its uplink. Otherwise
-//!   each would take the others' queue for part of the path, and the queue would grow each time.
+//!   each would mistake the other connections' queue for path delay, and the queue would grow each
+//!   time.
 
 use core::time::Duration;
 
@@ -26,15 +27,15 @@ const WINDOW_MIN: u64 = 2 * SEGMENT_BYTES as u64;
 const WINDOW_MAX: u64 = 16 << 20;
 /// Before the first acknowledgement.
 const WINDOW_START: u64 = 10 * SEGMENT_BYTES as u64;
-/// Length of a measuring period, at least; and at least ten of the shortest round trips. The
+/// Minimum length of a measuring period, which also lasts at least ten shortest round trips. The
 /// highest rate of this and the last period counts.
 const RATE_AGE: Duration = Duration::from_millis(100);
 /// Length of the first period; each next one is twice as long. A first burst goes into the buffers
 /// of the path and looks faster than the path is, so its rate has to expire soon.
 const RATE_AGE_START: Duration = Duration::from_micros(500);
 const ROUND_TRIP_AGE: Duration = Duration::from_secs(10);
-/// How long the window stays small for a new measurement of the round trip, at least; and at least
-/// two round trips.
+/// Minimum time for which the window stays small to measure the round trip again. It also stays
+/// small for at least two round trips.
 const PROBE_SPAN: Duration = Duration::from_millis(5);
 /// From this rate on, in bytes per second, a write of four segments takes at most 160 µs, which
 /// urgent frames can wait for.
@@ -59,14 +60,14 @@ pub(super) struct CongestionWindow {
     rates: [u64; 2],
     period: Duration,
     period_ends: Time,
-    /// The shortest one, in nanoseconds; `u64::MAX` before the first.
+    /// The shortest round trip, in nanoseconds; `u64::MAX` before the first.
     round_trip: u64,
     round_trip_at: Time,
-    /// While the window is small to measure the round trip again.
+    /// Set while the window is small to measure the round trip again.
     probing_until: Option<Time>,
-    /// The last round trip in nanoseconds, until somebody asks.
+    /// The last round trip in nanoseconds, until `take_measurement` returns it.
     measured: Option<u64>,
-    /// Since then the sender has filled the window, and had more to send.
+    /// Since the last `take_measurement`, the sender has filled the window and had more to send.
     is_saturated: bool,
 }
 
@@ -98,7 +99,7 @@ impl CongestionWindow {
         self.rate() >= FAST
     }
 
-    /// What was measured since the last call, if anything was.
+    /// The measurement since the last call, if there is one.
     pub(super) fn take_measurement(&mut self) -> Option<PathMeasurement> {
         let round_trip = Duration::from_nanos(self.measured.take()?);
         Some(PathMeasurement {
@@ -108,7 +109,7 @@ impl CongestionWindow {
         })
     }
 
-    /// What to remember of a segment that is sent now.
+    /// The sample to keep with a segment that is sent now.
     pub(super) fn on_sent(&self, now: Time, is_app_limited: bool) -> SentSample {
         SentSample {
             at: now,

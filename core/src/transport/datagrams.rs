@@ -39,7 +39,7 @@ pub(super) struct Datagrams {
 struct Original {
     class: usize,
     hash: u64,
-    /// It is forgotten when its class has sent this many more bytes, or all that it has.
+    /// The entry expires when its class has sent this many more bytes, or its queue is empty.
     bytes_left: usize,
 }
 
@@ -57,8 +57,8 @@ impl Datagrams {
         queue.push(header, body, bytes_max)
     }
 
-    /// Remembers the hash of the last message of a class, until that has left and `len` more bytes
-    /// have followed it. On a busy link it needs that time to arrive and to be answered.
+    /// Remembers the hash of the last message of a class, until that message and `len` more bytes
+    /// have been sent. On a busy link the message needs that time to arrive and to be answered.
     pub(super) fn remember_last(&mut self, class: Priority, hash: u64, len: usize) {
         self.originals.push(Original {
             class: class.index(),
@@ -76,7 +76,7 @@ impl Datagrams {
         self.queues[class.index()].len() >= BULK_BYTES_MIN && body.len() < BULK_BYTES_MIN
     }
 
-    /// Whether anything may leave. `has_room` is about the congestion window.
+    /// Whether anything may be sent. `has_room` is whether the congestion window has room.
     pub(super) fn can_send(&self, has_room: bool) -> bool {
         !self.overtaking.is_empty() || self.queues.iter().any(|it| self.is_ready(it, has_room))
     }
@@ -98,7 +98,7 @@ impl Datagrams {
         next
     }
 
-    /// `len` bytes have passed the first `classes` queues, although the window had room for those.
+    /// `len` bytes overtook the first `classes` queues, although the window had room for them.
     pub(super) fn on_passed(&mut self, classes: usize, len: usize) {
         for queue in &mut self.queues[..classes] {
             queue.shared_bytes = queue.shared_bytes.saturating_sub(len);
@@ -186,9 +186,9 @@ struct DatagramQueue {
 }
 
 impl DatagramQueue {
-    /// For this many bytes that a backlog sends, one byte may pass it. Raft fills a connection for
-    /// as long as a follower catches up. Without a share the session would get no acknowledgement,
-    /// and would close a connection that works.
+    /// One byte of other queues may overtake a backlog for every this many bytes that it sends.
+    /// Raft fills a connection for as long as a follower catches up. Without a share the session
+    /// would get no acknowledgement, and would close a connection that works.
     const BYTES_PER_SHARED: usize = 7;
     /// An empty queue keeps this much memory, so that heartbeats and probes allocate nothing.
     const IDLE_BYTES_MAX: usize = 512;
@@ -204,7 +204,7 @@ impl DatagramQueue {
         if !self.is_empty() && self.len() + size > bytes_max {
             return Err(SubmitError::Full);
         }
-        // Moving the rest to the front then costs no more than sending has.
+        // At most half is unsent, so moving it to the front has amortized constant cost.
         if self.sent >= self.frames.len() / 2 {
             self.frames.drain(..mem::take(&mut self.sent));
         }

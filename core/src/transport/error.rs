@@ -10,19 +10,19 @@ use crate::id::{BootstrapId, ClusterId, Generation, NodeId};
 /// Why a submission was refused. Nothing was queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum SubmitError {
-    /// The class would hold more than `queue_bytes_max`, or the peer's host has not taken enough of
-    /// what it received. Retry after [`Output::Room`](super::Output::Room).
+    /// The class would hold more than `queue_bytes_max`, or the peer's host has too many unread
+    /// bytes. Retry after [`Output::Room`](super::Output::Room).
     Full,
     /// The body is longer than a message may be.
     TooLarge {
         /// Its length in bytes.
         len: usize,
-        /// The longest allowed.
+        /// The maximum length in bytes.
         max: usize,
     },
     /// All streams are in use.
     TooManyStreams {
-        /// How many there may be.
+        /// The maximum number of open streams.
         max: usize,
     },
     /// The stream is finished, was refused by the peer, or never existed.
@@ -53,8 +53,8 @@ pub enum CloseReason {
         /// The peer's.
         theirs: ClusterId,
     },
-    /// The peer is not the node that was dialled, or not the one in its certificate. Equal ids mean
-    /// that it has our own.
+    /// The peer is not the node that was dialled, or not the one in its certificate. If `expected`
+    /// equals `found`, the peer has this node's id.
     #[error(fmt = fmt_wrong_node)]
     WrongNode {
         /// The node we expected.
@@ -62,7 +62,7 @@ pub enum CloseReason {
         /// The node in its hello.
         found: NodeId,
     },
-    /// The two have no protocol version in common.
+    /// The two nodes have no protocol version in common.
     #[error("no common protocol version (ours {ours}, theirs {theirs})")]
     WrongVersion {
         /// Our versions.
@@ -70,7 +70,8 @@ pub enum CloseReason {
         /// The peer's.
         theirs: VersionRange,
     },
-    /// The cluster was recovered, and one of the two still has a log from before.
+    /// The cluster was recovered, and one of the two nodes still has a log from before the
+    /// recovery.
     #[error(
         "the cluster was recovered, and {} has a log from before that: move the data directory of \
          that node away and start it, to have it rebuilt",
@@ -85,7 +86,7 @@ pub enum CloseReason {
     /// The peer violated the protocol.
     #[error("protocol violation: {0:?}")]
     Fault(LinkFault),
-    /// The logs of the two come from separate bootstraps under one cluster name.
+    /// The logs of the two nodes come from separate bootstraps under one cluster name.
     #[error(
         "the cluster was bootstrapped twice: this node has a log of bootstrap {ours}, the peer one \
          of {theirs}. Choose which to keep, and start the nodes of the other with their data \

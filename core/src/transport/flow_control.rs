@@ -1,12 +1,12 @@
-//! Flow control: how many bytes one end may send before the other end's host has taken some. Both
+//! Flow control: how many bytes one end may send before the other end's host has read some. Both
 //! ends count all bytes of a class or stream from its start; the receiver grants a limit for that
 //! count.
 //!
-//! With a window of 100, the sender stops after 100 bytes. The receiver's host takes 50, so the
+//! With a window of 100, the sender stops after 100 bytes. The receiver's host reads 50, so the
 //! receiver raises the limit to 150.
 //!
 //! The window of a stream of unknown length starts small and grows while the host reads, so that
-//! streams which nobody reads take little memory.
+//! unread streams take little memory.
 
 use super::LinkFault;
 
@@ -34,7 +34,7 @@ impl SendWindow {
         self.sent = (self.sent + bytes as u64).min(self.limit);
     }
 
-    /// The receiver's window is known now, and holds all that was counted before.
+    /// The receiver's window is known now, and covers all bytes counted so far.
     pub(super) fn set_first_limit(&mut self, window: usize) {
         self.limit = window as u64;
         debug_assert!(self.sent <= self.limit);
@@ -77,7 +77,7 @@ impl ReceiveWindow {
         Ok(())
     }
 
-    /// The host has taken `bytes`. Returns a new limit once half of the window is free again.
+    /// The host has read `bytes`. Returns a new limit once half of the window is free again.
     pub(super) fn on_consumed(&mut self, bytes: usize) -> Option<u64> {
         self.consumed = (self.consumed + bytes as u64).min(self.received);
         let limit = self.consumed + self.window;
@@ -105,17 +105,17 @@ impl ReceiveWindow {
         self.received
     }
 
-    /// Bytes that may arrive before the host takes any.
+    /// Bytes that may arrive before the host reads any.
     pub(super) fn len(&self) -> u64 {
         self.window
     }
 
-    /// Doubles the window, but adds at most `bytes_max`. The next limit shows it.
+    /// Doubles the window, but adds at most `bytes_max`. The next limit includes the growth.
     pub(super) fn grow(&mut self, bytes_max: u64) {
         self.window += self.window.min(bytes_max);
     }
 
-    /// The host has taken everything that arrived.
+    /// The host has read everything that arrived.
     pub(super) fn is_consumed(&self) -> bool {
         self.consumed == self.received
     }

@@ -37,13 +37,13 @@ pub(super) const BODY_BYTES_MAX: usize = SEGMENT_BYTES - HEADER_LEN;
 /// The version in the header of a hello.
 pub(super) const HELLO_VERSION: u8 = 1;
 
-/// In the code of a goodbye: the process stops, and has taken nothing that it did not acknowledge.
+/// In the code of a goodbye: the process stops, and has acknowledged every frame that it accepted.
 pub(super) const LAST: u8 = 1;
 
 /// What a frame is for. The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Kind {
-    /// Who speaks, which versions, and what it accepts.
+    /// The sender's identity, protocol versions and limits.
     Hello = 1,
     /// A message of the node's state machine. With a `number` it asks for a `NodeAck`.
     Node = 2,
@@ -58,7 +58,7 @@ pub(super) enum Kind {
     /// Shows that the sender is alive; `number` is how many milliseconds its next pause is longer
     /// than usual.
     Keepalive = 7,
-    /// The last frame of a connection; with [`LAST`] in `code`, of its session, too.
+    /// The last frame of a connection. With [`LAST`] in `code`, it also ends the session.
     Goodbye = 8,
     /// Which session continues, and from where.
     Resume = 9,
@@ -321,7 +321,7 @@ pub(super) fn reassemble<'a>(
     append(partial, frame, bytes_max)
 }
 
-/// The rest of [`reassemble`], apart so that the case of one frame is inlined.
+/// The slow path of [`reassemble`], separate so that the case of one frame is inlined.
 #[inline(never)]
 fn append<'a>(
     partial: &mut Option<Box<Partial>>,

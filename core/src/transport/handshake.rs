@@ -1,5 +1,6 @@
-//! The first two frames in each direction after the TLS handshake: a hello says who speaks, which
-//! versions, and what it accepts. A resume says which session continues and from where.
+//! The first two frames in each direction after the TLS handshake: a hello carries the sender's
+//! identity, protocol versions and limits. A resume names the session to continue and the last
+//! frames received in it.
 //!
 //! Each end reads the other's hello before they agree on a version, so its layout never changes:
 //!
@@ -64,8 +65,8 @@ pub struct Hello {
     pub cluster: ClusterId,
     /// The node id and boot of the sender.
     pub peer: Peer,
-    /// A random number that the process chose for this receiver when it started. It tells apart two
-    /// processes that have the same certificate, of which a copy may claim any boot.
+    /// A random number that the process chose for this receiver when it started. It distinguishes
+    /// two processes with the same certificate. The boot cannot, because a copy may claim any boot.
     pub process: u64,
     /// The address on which the sender accepts connections.
     pub address: SocketAddr,
@@ -73,8 +74,8 @@ pub struct Hello {
     pub origin: LogOrigin,
 }
 
-/// Where a log comes from. Raft takes entries with equal index and term for equal, which holds only
-/// among logs of one origin. So nodes with different origins refuse each other.
+/// Where a log comes from. Raft assumes that entries with the same index and term are equal, which
+/// holds only among logs of one origin. So nodes with different origins refuse each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogOrigin {
     /// `None` until the node knows that the first entry is committed.
@@ -84,7 +85,8 @@ pub struct LogOrigin {
 }
 
 impl LogOrigin {
-    /// Compares our origin with a peer's. A part that either does not know yet matches anything.
+    /// Compares our origin with a peer's. A field that either node does not know yet matches
+    /// anything.
     ///
     /// # Errors
     /// [`CloseReason::WrongBootstrap`] or [`CloseReason::WrongGeneration`].
@@ -124,7 +126,8 @@ impl Hello {
         }
         let found = theirs.peer.node;
         let expected = expected.unwrap_or(found);
-        // A peer with our id is another node that was given it, or this node at its own address.
+        // A peer with our id is another node with a duplicate id, or this node, which dialled
+        // itself.
         if found != expected || found == self.peer.node {
             return Err(CloseReason::WrongNode { expected, found });
         }
@@ -133,9 +136,9 @@ impl Hello {
     }
 }
 
-/// What an end accepts: the keys of its [`Config`] that its peer must keep to. They follow the
-/// [`Hello`] in its frame, as QUIC's transport parameters are part of its handshake (RFC 9000
-/// §7.4).
+/// The receive limits of one end: the keys of its [`Config`] that its peer must respect. They
+/// follow the [`Hello`] in its frame, as QUIC's transport parameters are part of its handshake (RFC
+/// 9000 §7.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Limits {
     pub(super) message_bytes_max: usize,
@@ -144,8 +147,8 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// The least that a configuration may have, and so the least that a peer may announce. High
-    /// limits need no bound: a sender also keeps to its own, and to the size of its queues.
+    /// The lowest limits that a configuration may set, and so that a peer may announce. No upper
+    /// bound is needed: a sender also respects its own limits and the size of its queues.
     pub(super) const MIN: Limits = Limits {
         message_bytes_max: 32 * 1024,
         credit_bytes: 64 * 1024,
@@ -160,14 +163,14 @@ impl Limits {
         }
     }
 
-    /// Whether each of these is at least that of `other`.
+    /// Whether each limit is at least as high as in `other`.
     pub(super) fn covers(self, other: Limits) -> bool {
         self.message_bytes_max >= other.message_bytes_max
             && self.credit_bytes >= other.credit_bytes
             && self.streams_max >= other.streams_max
     }
 
-    /// What a stream may send before the receiver's host has read any of it.
+    /// Bytes that a stream may send before the receiver's host has read any of it.
     pub(super) fn first_stream_window(self, is_announced: bool) -> usize {
         if is_announced {
             self.credit_bytes

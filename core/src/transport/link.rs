@@ -7,13 +7,14 @@
 //! * Our hello is the first frame. Nothing else leaves before the peer's hello was accepted, so no
 //!   frame reaches an unknown peer, and every later frame has the negotiated version. Numbered
 //!   frames also wait for the peer's resume.
-//! * The hello says who the peer claims to be. Until the owner calls [`Link::admit`], the session
-//!   is left alone and the peer's host is not heard.
-//! * A frame is acknowledged over the connection that brought it. If that one ends, the sender
+//! * The hello carries the identity that the peer claims. Until the owner calls [`Link::admit`],
+//!   the link does not touch the session and delivers nothing from the peer's host.
+//! * A frame is acknowledged over the connection on which it arrived. If that ends, the sender
 //!   retransmits over the next, so a lost acknowledgement is always asked for again.
-//! * The node's own messages leave before the session's frames, and each by class, with two
-//!   exceptions. `Low` sends a segment after the others have sent [`DEFERRED_BYTES_MAX`]. A backlog
-//!   of the node's own messages leaves an eighth of the bytes to frames that fit into the window.
+//! * The node's own messages leave before the session's frames, each in class order, with two
+//!   exceptions. `Low` sends a segment after the other classes have sent [`DEFERRED_BYTES_MAX`]. A
+//!   backlog of the node's own messages leaves an eighth of the bytes to frames that fit into the
+//!   window.
 //! * The session's frames below `Critical` leave within the congestion window. `High` and `Normal`
 //!   may exceed it, so that they do not wait for acknowledgements of `Low`. The node's own messages
 //!   may always fill one window ([`Datagrams`]).
@@ -57,8 +58,8 @@ const WINDOW_HALVES: PerClass<Option<u64>> = [None, Some(4), Some(3), Some(2)];
 const GOODBYE_BYTES_MAX: usize = (1 + Priority::ALL.len()) * HEADER_LEN;
 /// The longest pause that a peer's keep-alive can add to the idle timeout.
 const EXTRA_PAUSE_MAX: Duration = Duration::from_secs(600);
-/// How old the reading of our clock may be by which the peer converts a deadline. Clocks that
-/// differ by 100 ppm drift apart by 6 ms in this time.
+/// Maximum age of the clock reading in our resume, which the peer uses to convert deadlines. Clocks
+/// that differ by 100 ppm drift apart by 6 ms in this time.
 const CLOCK_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// One connection. See the [module](super) for an example.
@@ -87,7 +88,7 @@ pub struct Link {
     early_resume: Option<Resume>,
     has_received_resume: bool,
     /// Set while both ends agree on the session. Otherwise the peer's numbered frames belong to a
-    /// session that is over.
+    /// session that has ended.
     attachment: Option<Attachment>,
     /// Bytes of other classes sent while `Low` waited.
     deferred_bytes: usize,
@@ -280,8 +281,8 @@ impl Link {
         Ok(())
     }
 
-    /// The peer is who it claims to be, and may talk to the host: this connection resumes the
-    /// session with it. A session with another process of the peer is over.
+    /// Admits the peer once the owner has verified its identity: this connection resumes the
+    /// session, and the peer may send to the host. A session with another process of the peer ends.
     pub fn admit(&mut self, now: Time, session: &mut Session, sink: &mut impl FnMut(Output<'_>)) {
         let (Some(version), Some((theirs, limits))) = (self.version(), &self.theirs) else {
             return;
@@ -304,7 +305,7 @@ impl Link {
         frame: &Frame<'_>,
         sink: &mut impl FnMut(Output<'_>),
     ) -> Result<(), LinkFault> {
-        // An operator or a client, which has no node id, sends none: no part of one is kept.
+        // Operators and clients have no node id and send no node messages, so buffer none.
         let is_node = self.expected != Some(NodeId(0));
         let bytes_max = if is_node { NODE_BYTES_MAX } else { 0 };
         self.node_ack_due = self.node_ack_due.max(frame.header.number);
@@ -329,7 +330,7 @@ impl Link {
         }
         self.has_received_resume = true;
         if !self.is_with(session) {
-            // The peer has restarted since, and its session with that process is over.
+            // The peer has restarted since, and the session with that process has ended.
             return Ok(());
         }
         if !session.on_resume(now, &resume, sink)? {
@@ -339,7 +340,7 @@ impl Link {
             }
         } else if !self.is_attached(session) {
             self.attachment = Some(session.attach());
-            // Acknowledgements that are still due belong to a session that is over.
+            // Acknowledgements that are still due belong to a session that has ended.
             self.is_ack_due = PerClass::default();
             if self.close_state != CloseState::Open {
                 self.release(session);
@@ -360,7 +361,7 @@ impl Link {
             return Err(LinkFault::OutOfOrder);
         }
         if !self.is_attached(session) {
-            // The frame belongs to a session that is over.
+            // The frame belongs to a session that has ended.
             return Ok(());
         }
         let Header { kind, number, .. } = frame.header;
@@ -603,13 +604,14 @@ impl Link {
         }
     }
 
-    /// Writes what follows all queued frames: a goodbye, or a keep-alive in an empty record.
+    /// Writes the frame that follows all queued frames: a goodbye, or a keep-alive in an empty
+    /// record.
     fn write_last(&mut self, version: u8, session: &mut Session, record: &mut Vec<u8>) {
         if self.is_goodbye_due(session) && record.len() + GOODBYE_BYTES_MAX <= SEGMENT_BYTES {
             self.close_state = CloseState::GoodbyeSent;
             let is_last = self.carries(session) && session.on_goodbye();
             if is_last {
-                // The peer takes all that is unacknowledged as not done, and this goodbye may
+                // The peer treats all unacknowledged frames as undelivered, and this goodbye may
                 // overtake acknowledgements that left over another connection.
                 self.is_ack_due = session.has_received();
                 self.write_acks(version, session, record);
@@ -632,8 +634,8 @@ impl Link {
         Header::new(version, Kind::Keepalive).write_empty(extra, record);
     }
 
-    /// How many bytes to write to the socket at once. Large writes cost less, and delay nobody on a
-    /// fast path.
+    /// How many bytes to write to the socket at once. Large writes cost less, and delay no urgent
+    /// frame on a fast path.
     #[must_use]
     pub fn write_bytes(&self) -> usize {
         if self.window.is_fast() {
@@ -680,7 +682,7 @@ impl Link {
             || self.is_goodbye_due(session)
     }
 
-    /// An end sends a resume first, and again when it knows another session than it last said.
+    /// An end sends a resume first, and again when the session ids have changed since its last one.
     fn is_resume_due(&self, session: &Session) -> bool {
         self.resume_sent != Some(session.ids()) && self.is_with(session)
     }
@@ -712,7 +714,7 @@ impl Link {
             .is_some_and(|attachment| session.is_attached(attachment))
     }
 
-    /// Whether the session is with the process that sent the hello, and that is admitted.
+    /// Whether the session is with the process that sent the hello, and that process is admitted.
     fn is_with(&self, session: &Session) -> bool {
         let theirs = self.peer().filter(|_| self.is_admitted);
         theirs.is_some_and(|theirs| session.is_with(theirs.process))
@@ -741,15 +743,15 @@ impl Link {
     }
 
     /// Queues a goodbye after everything that was submitted, including the session's frames if this
-    /// connection sends them. The owner may close the socket when it is transmitted. Before the
-    /// peer's hello everything waits for that.
+    /// connection sends them. The owner may close the socket when it is transmitted. If the peer's
+    /// hello has not arrived, the queued frames and the goodbye wait for it.
     pub fn close(&mut self) {
         if self.close_state == CloseState::Open {
             self.close_state = CloseState::Closing;
         }
     }
 
-    /// Whether nothing will leave.
+    /// Whether the link has sent its goodbye or is closed, and so sends nothing more.
     #[must_use]
     pub fn has_sent_goodbye(&self) -> bool {
         self.close_state == CloseState::GoodbyeSent || self.phase == Phase::Closed
@@ -790,7 +792,7 @@ impl Link {
         self.theirs.as_ref().map(|(hello, _)| hello)
     }
 
-    /// What acknowledgements said of the path since the last call; `None` if there were none.
+    /// The path as measured from acknowledgements since the last call; `None` if there were none.
     pub fn take_measurement(&mut self) -> Option<PathMeasurement> {
         self.window.take_measurement()
     }

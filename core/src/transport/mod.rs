@@ -3,8 +3,8 @@
 //! [`Link`] is one TLS connection: hello, priorities, congestion window, keep-alive. It ends with
 //! its socket. [`Session`] is what two processes send each other and outlives connections, as a
 //! QUIC connection outlives network paths: sequence numbers, acknowledgements, retransmission, flow
-//! control, streams. [`Traffic`] is the session with those who wait for what was sent in it, and
-//! decides when to connect again. Their *owner*, `runtime` or the simulator, steps the same three.
+//! control, streams. [`Traffic`] wraps a session, tracks the callers that wait for its sends, and
+//! decides when to reconnect. Their *owner*, `runtime` or the simulator, drives all three.
 //!
 //! A one-way message longer than [`Session::plain_bytes_max`] goes over a stream of its own
 //! ([`Traffic::open_stream`]); a longer request is refused. For any other message of a host:
@@ -13,16 +13,16 @@
 //! |---|---|
 //! | Who splits a message into frames? | `SendQueue::push_message`, from [`Traffic::submit`] |
 //! | Where does a frame wait? | in a `SendQueue`, until it is sent and then acknowledged |
-//! | And while that is full? | its sender in `Peer::when_taken`, a reply in `WaitingReplies` |
+//! | If that is full? | a sender waits in `Peer::when_taken`, a reply in `WaitingReplies` |
 //! | Who gets the next room? | the waiters, in order: [`Traffic::enqueue_waiter`] |
-//! | Who wakes those that wait? | the owner, after each write and at [`Output::Room`] |
+//! | Who wakes the waiters? | the owner, after each write and at [`Output::Room`] |
 //! | Who picks the next frame? | [`Link::transmit`], by priority and `CongestionWindow` |
-//! | Who puts a message together again? | `frame::reassemble` |
+//! | Who reassembles a message? | `frame::reassemble` |
 //! | Who picks the connection? | `Session::attach` when one resumes, [`Link::release`] at its end |
 //! | Who retransmits? | TCP; on a new connection the link, after `SendQueue::retransmit` |
-//! | Who connects again? | `redial`, to [`Traffic::address`], when [`Traffic::tick`] says so |
+//! | Who reconnects? | `redial`, to [`Traffic::address`], when [`Traffic::tick`] requests it |
 //! | Who gives up? | see the next table |
-//! | Who tells the sender? | `Traffic`, with an [`Outcome`]; then `runtime/src/link/requests.rs` |
+//! | Who notifies the sender? | `Traffic`, by [`Outcome`]; then `runtime/src/link/requests.rs` |
 //! | Who slows a sender down? | `SendWindow` and `ReceiveWindow`, per class and per stream |
 //!
 //! `Peer` is in `runtime/src/link/peer.rs`; `redial` and `supervise` are in `connecting.rs` there.
@@ -31,18 +31,18 @@
 //! |---|---|---|
 //! | [`Session::tick`] | the session | no acknowledgement arrives |
 //! | [`Traffic::tick`] | the session | the peer stays without a connection |
-//! | [`Traffic::tick`] | the senders of a class | it stays full |
+//! | [`Traffic::tick`] | the senders of a class | the class stays full |
 //! | [`Traffic::tick`] | a request | its deadline passes |
 //! | [`Traffic::tick`] | a message | a connected peer never confirms it |
-//! | [`Traffic::on_dead`] | the requests that have left | the peer is declared dead |
-//! | `supervise` | a peer | a non-member stays away |
+//! | [`Traffic::on_dead`] | the requests already sent | the peer is declared dead |
+//! | `supervise` | a peer | a non-member stays disconnected |
 //! | `supervise`, at [`Stall::Reconnect`] | a connection | two attempts get no acknowledgement |
 //! | [`Link::tick`] | a connection | nothing arrives within `idle_timeout` |
 //! | Linux, by `TCP_USER_TIMEOUT` | a connection | TCP retransmits in vain |
 //!
-//! The messages of membership, gossip, Raft and control are in no session. They wait in the
+//! The messages of membership, gossip, Raft and control belong to no session. They wait in the
 //! `Datagrams` of the link, and are lost with it. Without a connection they wait in the outbox of
-//! `node/links.rs`, for at most 1 s. Only their subsystem sends them again.
+//! `node/links.rs`, for at most 1 s. The transport never retransmits them; their subsystem does.
 //!
 //! # Example
 //!
@@ -97,10 +97,10 @@ use crate::time::Time;
 
 /// A peer's machine must answer within this time, or the dial has failed.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// While no attempt to connect has succeeded, another one begins at this interval.
+/// Interval between connection attempts, until one succeeds.
 pub const CONNECT_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest message of the state machine: an append of `raft.bytes_per_append_max`, which is at most
-/// 1 MiB, and what surrounds it. No setting lowers this, because every node must take and pass on
+/// 1 MiB, plus its envelope. No setting lowers this, because every node must accept and forward
 /// the entries of a leader with higher limits.
 const NODE_BYTES_MAX: usize = (1 << 20) + 64 * 1024;
 
@@ -172,7 +172,8 @@ impl Config {
         preferred.min(self.message_bytes_max / 2)
     }
 
-    /// Bytes of a message of the state machine, at most: a leader appends no entry that needs more.
+    /// The longest message of the state machine, in bytes. A leader appends no entry that needs
+    /// more.
     #[must_use]
     pub fn node_bytes_max(&self) -> usize {
         NODE_BYTES_MAX.min(self.message_bytes_max)
@@ -180,7 +181,7 @@ impl Config {
 }
 
 /// The class of a message. A more urgent class waits for at most one segment of a less urgent one;
-/// `Low` alone has a guaranteed share when all classes are busy. The node's own messages go first.
+/// only `Low` has a guaranteed share when all classes are busy. The node's own messages go first.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -215,7 +216,7 @@ impl Priority {
 /// One value per class.
 type PerClass<T> = [T; Priority::ALL.len()];
 
-/// What [`Session::submit`] takes: the peer acknowledges it when its host has it.
+/// A message for [`Session::submit`]. The peer acknowledges it once its host has received it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outgoing<'a> {
     /// A one-way message.
@@ -276,7 +277,7 @@ pub enum Output<'a> {
         deadline: Option<Time>,
         /// Borrowed for this call only, without headers.
         body: &'a [u8],
-        /// What to pass to [`Session::consume`] when the host has taken it.
+        /// Pass this to [`Session::consume`] once the host has read the message.
         cost: usize,
     },
     /// A request for the host.
@@ -289,7 +290,7 @@ pub enum Output<'a> {
         deadline: Option<Time>,
         /// Borrowed for this call only, without headers.
         body: &'a [u8],
-        /// What to pass to [`Session::consume`] when the host has taken it.
+        /// Pass this to [`Session::consume`] once the host has read the message.
         cost: usize,
     },
     /// The reply to a request of the host.
@@ -304,7 +305,7 @@ pub enum Output<'a> {
         /// Borrowed for this call only, without headers.
         body: &'a [u8],
     },
-    /// The peer's host has everything of a class up to `number`.
+    /// The peer's host has received all frames of a class up to `number`.
     Acked {
         /// The class that the sender chose; each has its own order and numbers.
         priority: Priority,
@@ -320,14 +321,14 @@ pub enum Output<'a> {
         /// Its length, 0 if unknown.
         total: u64,
     },
-    /// The next bytes of a stream. A complete stream without bytes has one with an empty body, so
-    /// that the host can take or refuse it.
+    /// The next bytes of a stream. A complete but empty stream yields one such output with an empty
+    /// body, so that the host can accept or refuse it.
     StreamData {
         /// The id from [`Output::StreamOpened`].
         stream: u16,
         /// Borrowed for this call only, without headers.
         body: &'a [u8],
-        /// What to pass to [`Session::consume_stream`] when the host has taken them.
+        /// Pass this to [`Session::consume_stream`] once the host has read the bytes.
         cost: usize,
     },
     /// The peer ended a stream.
@@ -342,7 +343,7 @@ pub enum Output<'a> {
         /// Its id among our streams.
         stream: u16,
     },
-    /// The peer's host has taken everything of one of our streams, up to its end or its refusal.
+    /// The peer's host has consumed one of our streams, up to its end or until it refused the rest.
     StreamClosed {
         /// Its id among our streams.
         stream: u16,

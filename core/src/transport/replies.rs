@@ -1,9 +1,9 @@
 //! Replies that wait for room in a send queue. A host hands a reply over in one call, so it cannot
-//! wait by itself as it does with a message.
+//! wait for room as it does with a message.
 //!
 //! These replies see free room before any sender does, so they take turns with the senders. With a
-//! queue of 1 MiB and 5 MiB of waiting replies, 1 MiB of them enters the queue. The others pause
-//! until the last of those has left, and senders get the room that appears meanwhile.
+//! queue of 1 MiB and 5 MiB of waiting replies, 1 MiB of them enters the queue. The remaining
+//! replies pause until that 1 MiB has been sent, and senders get the room that appears meanwhile.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -11,9 +11,9 @@ use alloc::vec::Vec;
 use super::{Outgoing, Priority, SEGMENT_BYTES, Session, SubmitError};
 use crate::time::Time;
 
-/// No further reply to a peer waits behind this many bytes.
+/// Once more than this many bytes of replies wait for one peer, further replies are refused.
 pub const WAITING_REPLY_BYTES_MAX: usize = 16 << 20;
-/// Beyond that, a one-byte refusal may still wait, behind fewer replies than this.
+/// Beyond that, a one-byte refusal may still wait if its class has fewer replies than this.
 const WAITING_REFUSALS_MAX: usize = 1024;
 
 /// The answer to a request of the peer.

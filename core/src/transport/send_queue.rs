@@ -44,7 +44,7 @@ pub(super) struct SendQueue {
     pub(super) is_exceeded: bool,
     pub(super) reservation: Reservation,
     pub(super) turns: StreamRoundRobin,
-    /// Frames of stream bytes that it has taken so far.
+    /// Frames of stream data queued so far.
     pub(super) stream_frames: u64,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct SendQueue {
 pub(super) struct Reservation {
     /// The room that the longest refused message needs; 0 if none waits.
     reserved: usize,
-    /// What streams may write although a message waits: as much as messages have taken.
+    /// Bytes that streams may write although a message waits: as many as messages have queued.
     owed_to_streams: usize,
 }
 
@@ -79,14 +79,14 @@ impl Reservation {
 }
 
 /// Shares the room of a queue between its streams: a stream leaves the room of one segment to each
-/// that found the queue full before it did.
+/// stream that found the queue full before it did.
 ///
 /// Streams 2 and 1 find the queue full, in this order. A segment leaves. Stream 1 asks first, but
 /// the room is kept for stream 2, which takes it and then waits behind stream 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct StreamRoundRobin {
     waiting: VecDeque<u16>,
-    /// Segments that have left since the first stream became the first.
+    /// Segments that have left since the first stream reached the front.
     missed: u8,
 }
 
@@ -252,7 +252,7 @@ impl SendQueue {
                 on_delivered(sample, segment.bytes.len());
             }
         }
-        // An acknowledgement from the previous connection may cover what waits to be sent again.
+        // An acknowledgement from the previous connection may cover queued retransmissions.
         while self.waiting.front().is_some_and(is_acked)
             && let Some(segment) = self.waiting.pop_front()
         {
@@ -261,7 +261,7 @@ impl SendQueue {
         Ok(true)
     }
 
-    /// Another connection takes over: it sends again what is in flight.
+    /// Another connection takes over: it retransmits the segments in flight.
     pub(super) fn retransmit(&mut self) {
         while let Some(segment) = self.in_flight.pop_back() {
             self.waiting_bytes += segment.bytes.len();

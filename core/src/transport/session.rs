@@ -1,9 +1,10 @@
 //! The traffic between one process of this node and one of a peer, over any number of
-//! connections: what waits, what is in flight, what has arrived, flow control, open streams.
+//! connections: queued, in-flight and received frames, flow control, open streams.
 //!
 //! The owner of the peer passes its session to every call of a [`Link`](super::Link). Several links
 //! to one peer may exist for a moment: all of them receive, at most one carries the session and
-//! sends. That is the last one to resume it, and when that ends, the last of the others.
+//! sends. The carrier is the link that resumed the session last. When it ends, the newest remaining
+//! link takes over.
 //!
 //! * No acknowledged frame is lost, none is delivered twice, and each class arrives in order. Only
 //!   sequence numbers decide this, never connections.
@@ -14,8 +15,8 @@
 //!   its class.
 //! * The two ends may have different limits. The windows are those of the receiver; for the
 //!   length of a message and the number of streams the lower limit applies.
-//! * After `retry_interval` without an acknowledgement the session probes, after the next it wants
-//!   another connection, after `attempts` of them it gives up.
+//! * After `retry_interval` without an acknowledgement the session probes. After a second interval
+//!   it asks for another connection, and after `attempts` intervals it gives up.
 //!
 //! A session does not retransmit over a connection that makes progress, because TCP does.
 
@@ -40,7 +41,7 @@ use crate::time::{Deadline, Time, Timer, Wake};
 const WITH_DEADLINE: u8 = 1;
 /// An id and a deadline.
 const PREFIX_BYTES_MAX: usize = 16;
-/// The longest message to the machines beside a node: the operations of a transaction, or a session
+/// The longest service message: the operations of a transaction, or a session
 /// with its replies.
 const SERVICE_BYTES_MAX: usize = 512 * 1024;
 /// The owner puts a status and a load report before the host's bytes of a reply. They do not count
@@ -55,13 +56,13 @@ const END: u8 = 2;
 /// Ends a stream that the sender has given up.
 const ABORT: u8 = 4;
 
-/// What a stream without bytes costs: the frame that opens it, and the one that ends it.
+/// The cost of an empty stream: the frame that opens it, and the one that ends it.
 const EMPTY_STREAM_COST: u64 = 2 * HEADER_LEN as u64 + 8;
 
 // In the code of a credit frame of a stream; 0 means a new limit.
 /// The receiver wants no more of the stream.
 const REFUSED: u8 = 0x40;
-/// The receiver's host has taken everything, and the id is free again.
+/// The receiver's host has consumed the whole stream, and the id is free again.
 const CLOSED: u8 = 0x80;
 
 /// The traffic with one process of a peer. See the [module](super) for an example.
@@ -77,14 +78,14 @@ pub struct Session {
     peer: PeerState,
     /// The link that sends, by the number of its attachment.
     carrier: u64,
-    /// The attached links that do not end, oldest first.
+    /// The attached links that are not closing, oldest first.
     open_links: Vec<u64>,
     /// The number of the last attachment.
     attachments: u64,
     config: Arc<Config>,
     /// The protocol version of queued frames.
     version: u8,
-    /// What the peer accepts. Until its first hello, our own limits stand in.
+    /// The peer's limits. Until its first hello, we assume our own.
     peer_limits: Limits,
     send_queues: PerClass<SendQueue>,
     send_windows: PerClass<SendWindow>,
@@ -123,11 +124,11 @@ enum LastGoodbye {
     No,
     /// The next goodbye tells the peer that it stops.
     Due,
-    /// The peer was told, and the session ignores further frames.
-    Said,
+    /// The last goodbye was sent, and the session ignores further frames.
+    Sent,
 }
 
-/// What has arrived of one class.
+/// The receive state of one class.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Received {
     /// The last number.
@@ -184,7 +185,7 @@ pub enum Stall {
     Failed(Lost),
 }
 
-/// What was under way in a session that is over.
+/// The traffic that was pending when a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lost {
     /// Frames without an acknowledgement.
@@ -231,7 +232,7 @@ impl Session {
     /// Gives a new session an id above `last`. An owner that has dropped a session with the peer
     /// calls this before the first link, with the id of that session or a higher one. The peer may
     /// still have the dropped session: under the same id it would send delivered frames again, and
-    /// a lower id it would ignore.
+    /// it would ignore a lower id.
     pub fn begin_after(&mut self, last: u64) {
         debug_assert!(self.peer.process.is_none());
         self.id = last + 1;
@@ -239,8 +240,9 @@ impl Session {
 
     // Connecting: how a session continues over a new link, or begins anew.
 
-    /// The owner has admitted this process of the peer; `version` is negotiated. Returns what
-    /// that ends: the session with another process, or one whose frames may exceed `limits`.
+    /// The owner has admitted this process of the peer; `version` is negotiated. Ends the session
+    /// and returns the loss if the session is with another process, or if its frames may exceed
+    /// `limits`.
     pub(super) fn on_admitted(
         &mut self,
         process: u64,
@@ -263,8 +265,9 @@ impl Session {
         lost
     }
 
-    /// Whether the frames that were queued before the peer's first hello certainly keep to its
-    /// limits. None of them has left, so their senders can still learn that they are undelivered.
+    /// Whether the frames that were queued before the peer's first hello certainly respect its
+    /// limits. None of them has been sent, so their senders can still learn that they are
+    /// undelivered.
     fn is_queued_within(&self, limits: Limits) -> bool {
         let bytes_max = limits.credit_bytes.min(limits.message_bytes_max);
         let is_short = |queue: &SendQueue| queue.waiting_bytes <= bytes_max;
@@ -272,7 +275,7 @@ impl Session {
             || (self.send_streams.is_empty() && self.send_queues.iter().all(is_short))
     }
 
-    /// Only before the first frame of the session leaves.
+    /// Call this only before the session sends its first frame.
     fn set_peer_limits(&mut self, limits: Limits) {
         self.peer_limits = limits;
         for window in &mut self.send_windows {
@@ -294,7 +297,7 @@ impl Session {
         (self.id, self.peer.session)
     }
 
-    /// What to tell the peer on a new link.
+    /// The resume to send on a new link.
     pub(super) fn resume(&self, now: Time) -> Resume {
         Resume {
             session: self.id,
@@ -319,8 +322,8 @@ impl Session {
             if resume.session < self.peer.session {
                 return Ok(false);
             }
-            // The peer has given up the session that we know. If it knows ours, that one goes on
-            // under its old id, but without its traffic.
+            // The peer has given up the session that we know. If it knows ours, our session
+            // continues under its old id, but without its traffic.
             let id = self.id;
             let lost = self.give_up();
             if resume.known == id {
@@ -352,7 +355,7 @@ impl Session {
         Attachment { ids, number }
     }
 
-    /// A link cannot take over from another one.
+    /// Removes a link from those that can take over the session.
     pub(super) fn detach(&mut self, attachment: Option<Attachment>) {
         let number = attachment.map(|it| it.number);
         self.open_links.retain(|link| Some(*link) != number);
@@ -366,7 +369,7 @@ impl Session {
         next.map(|link| self.move_to(link)).is_some()
     }
 
-    /// A link takes over, and sends again what is in flight.
+    /// A link takes over, and retransmits the frames in flight.
     fn move_to(&mut self, link: u64) {
         self.carrier = link;
         for queue in &mut self.send_queues {
@@ -403,7 +406,7 @@ impl Session {
         ours.min(self.peer_limits.message_bytes_max)
     }
 
-    /// Refuses what is too long for its kind.
+    /// Refuses a message that is too long for its kind.
     #[inline]
     pub(super) fn check_len(&self, outgoing: Outgoing<'_>) -> Result<(), SubmitError> {
         let (len, max) = match outgoing {
@@ -506,7 +509,7 @@ impl Session {
         frame: &Frame<'_>,
         sink: &mut impl FnMut(Output<'_>),
     ) -> Result<(), LinkFault> {
-        if self.last_goodbye == LastGoodbye::Said {
+        if self.last_goodbye == LastGoodbye::Sent {
             return Ok(());
         }
         let Header { kind, number, .. } = frame.header;
@@ -609,7 +612,7 @@ impl Session {
         Ok(())
     }
 
-    /// The host has taken `cost` bytes of messages of a class.
+    /// The host has read `cost` bytes of messages of a class.
     pub fn consume(&mut self, now: Time, priority: Priority, cost: usize) {
         let window = &mut self.received[priority.index()].window;
         if let Some(limit) = window.on_consumed(cost).or_else(|| window.grant_early()) {
@@ -634,7 +637,7 @@ impl Session {
         self.received[class.index()].number
     }
 
-    /// The classes of which something has arrived.
+    /// The classes in which a frame has arrived.
     pub(super) fn has_received(&self) -> PerClass<bool> {
         self.received.each_ref().map(|received| received.number > 0)
     }
@@ -655,7 +658,7 @@ impl Session {
             self.is_probe_due = false;
             self.retry_timer.stop();
             sink(Output::Acked { priority, number });
-            // Frames that waited to be sent again leave no record that would wake the senders.
+            // The ack cancelled retransmissions, so no write follows that would wake the senders.
             if queue.waiting_bytes < waiting_bytes {
                 sink(Output::Room);
             }
@@ -700,7 +703,8 @@ impl Session {
     /// bytes that was.
     ///
     /// # Errors
-    /// [`SubmitError::NoStream`] if the stream is over, [`SubmitError::Full`] if there is no room.
+    /// [`SubmitError::NoStream`] if the stream has ended, [`SubmitError::Full`] if there is no
+    /// room.
     pub fn write_stream(&mut self, now: Time, id: u16, bytes: &[u8]) -> Result<usize, SubmitError> {
         let stream = self.send_streams.get(&id);
         let stream = stream
@@ -733,9 +737,10 @@ impl Session {
         Ok(taken)
     }
 
-    /// Ends a stream: completely, or aborted, and then the peer discards it. [`Output::Acked`] with
-    /// the returned number confirms that all of it has arrived. [`Output::StreamClosed`] follows
-    /// when the peer's host has taken it, after [`Output::StreamRefused`] if it did not want it.
+    /// Ends a stream. Unless `is_complete`, the stream is aborted and the peer discards it.
+    /// [`Output::Acked`] with the returned number confirms that all of it has arrived.
+    /// [`Output::StreamClosed`] follows when the peer's host has read it, or after
+    /// [`Output::StreamRefused`] if the host refused it.
     ///
     /// # Errors
     /// [`SubmitError::NoStream`] if the stream has ended, or if the peer has refused it. A refused
@@ -800,8 +805,8 @@ impl Session {
         stream.window.on_received(cost)?;
         let is_last = flag == END || flag == ABORT;
         stream.is_ended = is_last;
-        // The host takes the end of an empty stream in place of bytes. Otherwise the stream would
-        // close here, before the host can refuse it.
+        // For an empty stream, the host consumes the end frame in place of data. Otherwise the
+        // stream would close here, before the host can refuse it.
         let is_empty = flag == END && stream.window.received() == EMPTY_STREAM_COST;
         if (flag == 0 || is_empty) && !stream.is_refused {
             sink(Output::StreamData {
@@ -849,7 +854,7 @@ impl Session {
         Ok(())
     }
 
-    /// The host has taken `cost` bytes of a stream.
+    /// The host has read `cost` bytes of a stream.
     pub fn consume_stream(&mut self, now: Time, id: u16, cost: usize) {
         let Some(stream) = self.receive_streams.get_mut(&id) else {
             return;
@@ -864,8 +869,8 @@ impl Session {
         }
     }
 
-    /// Streams whose host reads get larger windows, as long as all together have no more than the
-    /// four classes.
+    /// Grows the window of a stream that the host reads, as long as the windows of all streams of
+    /// unknown length do not exceed those of the four classes.
     fn grow_stream_window(&mut self, id: u16) {
         let credit = self.config.credit_bytes as u64;
         let windows = self.receive_streams.values();
@@ -879,7 +884,7 @@ impl Session {
     }
 
     /// The host wants no more of a stream, whether or not its end has arrived. Does nothing if the
-    /// host has taken all of it.
+    /// host has read all of it.
     pub fn refuse_stream(&mut self, now: Time, id: u16) {
         let Some(stream) = self.receive_streams.get_mut(&id) else {
             return;
@@ -1015,8 +1020,8 @@ impl Session {
         self.retry_timer.deadline(Wake::Link)
     }
 
-    /// Ends the session and begins a new one with the same process of the peer. All that waits
-    /// or is in flight is lost, in both directions.
+    /// Ends the session and begins a new one with the same process of the peer. All queued and
+    /// in-flight frames are lost, in both directions.
     pub fn give_up(&mut self) -> Lost {
         let lost = Lost {
             frames: self.unacked_frames(),
@@ -1039,12 +1044,12 @@ impl Session {
         lost
     }
 
-    /// By class, the last frame that has ever left.
+    /// By class, the highest frame number ever sent.
     pub(super) fn sent(&self) -> [u64; Priority::ALL.len()] {
         self.send_queues.each_ref().map(SendQueue::sent)
     }
 
-    /// The peer's process has stopped, and has only what it acknowledged.
+    /// The peer's process has stopped, and received only the frames that it acknowledged.
     pub(super) fn on_stopped(&mut self) -> Lost {
         let reached = self.send_queues.each_ref().map(SendQueue::acked);
         Lost {
@@ -1053,19 +1058,19 @@ impl Session {
         }
     }
 
-    /// This process stops. The goodbye of the link that carries the session tells the peer, which
-    /// then knows what was not taken, and can have it done elsewhere.
+    /// This process stops. The goodbye of the link that carries the session informs the peer, which
+    /// then knows which messages were not delivered and can send them elsewhere.
     pub fn stop(&mut self) {
         if self.last_goodbye == LastGoodbye::No {
             self.last_goodbye = LastGoodbye::Due;
         }
     }
 
-    /// The link that carries the session says goodbye. Returns whether that is the last one.
+    /// The link that carries the session sends a goodbye. Returns whether it ends the session.
     pub(super) fn on_goodbye(&mut self) -> bool {
         let is_last = self.last_goodbye == LastGoodbye::Due;
         if is_last {
-            self.last_goodbye = LastGoodbye::Said;
+            self.last_goodbye = LastGoodbye::Sent;
         }
         is_last
     }
@@ -1133,8 +1138,8 @@ impl Session {
         unrequested.map(|it| it.bytes.len()).sum()
     }
 
-    /// Whether more is to come from the peer: acknowledgements, the rest of a message or a stream,
-    /// or what its host says of one of our streams.
+    /// Whether this end expects more from the peer: acknowledgements, the rest of a message or a
+    /// stream, or the close or refusal of one of our streams.
     pub(super) fn is_unfinished(&self) -> bool {
         let (mut ours, mut theirs) = (self.send_streams.values(), self.receive_streams.values());
         self.unacked_frames() > 0
@@ -1166,9 +1171,9 @@ pub(super) fn cost_max(len: usize) -> usize {
     cost_of(PREFIX_BYTES_MAX + len)
 }
 
-/// Whether the receiver's host limits messages of this kind. The requester has room for a reply,
-/// and the machines beside a node take what comes at once: a host that takes nothing must not hold
-/// up its sessions and transactions.
+/// Whether flow control applies to messages of this kind. A requester has room for its reply, and
+/// service messages are handled at once: a host that reads nothing must not block its node's
+/// sessions and transactions.
 fn has_window(kind: Kind) -> bool {
     kind != Kind::Reply && kind != Kind::Service
 }

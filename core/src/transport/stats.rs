@@ -33,13 +33,13 @@ pub struct SessionStats {
     pub queue_delay: PerClass<Histogram>,
 }
 
-/// What acknowledgements say of the path to a peer.
+/// Round trip and bandwidth of the path to a peer, measured from acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct PathMeasurement {
-    /// From sending the last segment that was acknowledged to its acknowledgement.
+    /// The round-trip time of the last acknowledged segment.
     pub round_trip: Duration,
-    /// The highest rate of late at which segments were acknowledged.
+    /// The highest recent rate at which segments were acknowledged.
     pub bytes_per_second: u64,
-    /// There was always something to send: the path carries no more.
+    /// The sender filled the congestion window and had more to send, so the path limits the rate.
     pub is_saturated: bool,
 }

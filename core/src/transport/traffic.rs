@@ -1,7 +1,7 @@
-//! All that is under way with one other node: the session with it, who on this host waits for what,
-//! and when to connect again.
+//! All traffic with one peer: the session, the local callers that wait for their sends, and the
+//! reconnect timers.
 //!
-//! The owner says with a `W` who waits: `runtime` with a channel, the simulator with a number. Each
+//! A `W` identifies a waiter: `runtime` uses a channel, the simulator a number. Each
 //! waiter learns exactly once how its send ended, as an [`Outcome`], unless the owner cancels it.
 //!
 //! An example: A sends a request at 10.0 s, with a deadline of 5 s. At 10.1 s the only connection
@@ -9,9 +9,9 @@
 //! each time. At 15.0 s the request ends as [`Outcome::Late`]. If nothing but a stream is open, the
 //! session ends at 16.1 s, after 3 × 2 s without a connection.
 //!
-//! Another: A sends a `Low` message at 10 s. B stays connected and acknowledges the other classes,
-//! so the session goes on, but B never confirms that message. A has little else to send, and the
-//! message ends as [`Outcome::Late`] at 24 s: see `SendTimeout`.
+//! A second example: A sends a `Low` message at 10 s. B stays connected and acknowledges the other
+//! classes, so the session continues, but B never confirms that message. A has little else to send,
+//! and the message ends as [`Outcome::Late`] at 24 s: see `SendTimeout`.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use alloc::sync::Arc;
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::time::Time;
 
-/// How long a message may be on its way while the session is busy: 64 MiB at 1 Mbit/s.
+/// How long a message may stay unconfirmed while the session is busy: 64 MiB at 1 Mbit/s.
 const SEND_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// A session that sends less than this in a `retry_interval` is idle. Where frames wait for a slow
 /// path, they leave in full segments.
@@ -35,30 +35,30 @@ const BUSY_BYTES: usize = SEGMENT_BYTES / 2;
 /// When there is new room, the owner need wake only this many senders of each class, and one more
 /// for each that stops waiting. It wakes all when [`Traffic::tick`] reports [`Output::Room`].
 pub const FIRST_WAITERS: usize = 8;
-/// A sender behind those tries again after this long at most.
+/// A sender behind the first [`FIRST_WAITERS`] retries after at most this long.
 const WAKE_ALL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The session with one other node, and who on this host waits for what.
+/// The session with one peer, and the local callers that wait for their sends.
 #[derive(Debug)]
 pub struct Traffic<W> {
-    /// The owner submits directly to the session what has no waiter.
+    /// The owner submits messages that have no waiter directly to the session.
     pub session: Session,
     waiters: Waiters<W>,
     send_timeout: SendTimeout,
     /// Set for a class that has refused the last message.
     backlogs: PerClass<Option<Backlog>>,
     blocked: BTreeMap<WaiterKey, Blocked>,
-    /// The bytes that have waited so far in each class. That is the position of the next waiter.
+    /// Per class, the total cost of all waiters so far, which is the position of the next waiter.
     joined: PerClass<u64>,
     /// Set when a sender found no room, and more than [`FIRST_WAITERS`] wait.
     wake_all_at: Option<Time>,
-    /// The boot of the peer that was admitted last. The session is with that one.
+    /// The peer's most recently admitted boot. The session belongs to that boot.
     boot: u64,
     connections: usize,
     address: Option<SocketAddr>,
     /// Set while there is no connection.
     disconnected: Option<Disconnected>,
-    /// The disconnection before the present connection, its end, and `Session::arrived` then.
+    /// The previous disconnection, when it ended, and `Session::arrived` at that time.
     last_disconnected: Option<(Disconnected, Time, u64)>,
 }
 
@@ -74,9 +74,9 @@ pub enum Outcome<'a> {
     Late,
     /// The peer's host does not want the rest of the stream.
     Refused,
-    /// The session is over, and the peer's host never gets this.
+    /// The session has ended, and the peer's host will never receive the message.
     Undelivered,
-    /// The session is over, or the peer is declared dead. Its host may have this.
+    /// The session has ended, or the peer is declared dead. Its host may have received the message.
     Unknown,
 }
 
@@ -121,8 +121,8 @@ struct Blocked {
 /// A class is full.
 #[derive(Clone, Copy, Debug)]
 struct Backlog {
-    /// Senders wait until then. `None` once they have given up. Others do not begin to wait then,
-    /// unless nobody waits and the peer has given credit.
+    /// When the waiting senders give up; `None` once they have. New senders then fail at once,
+    /// unless no sender waits and the peer has granted credit.
     until: Option<Time>,
     /// `Session::stream_frames` when the wait began.
     streamed: u64,
@@ -131,9 +131,9 @@ struct Backlog {
 /// There is no connection.
 #[derive(Clone, Copy, Debug)]
 struct Disconnected {
-    /// When to connect, if anything is under way.
+    /// When to connect, if any traffic is pending.
     dial: Time,
-    /// When the session ends, if anything is under way.
+    /// When the session ends, if any traffic is pending.
     end: Time,
 }
 
@@ -142,7 +142,7 @@ struct Disconnected {
 /// connection. While it is busy, the message may be waiting for its turn, up to
 /// [`SEND_TIMEOUT_MAX`].
 ///
-/// Time counts in rounds of `retry_interval`, so a pause of this process costs only one.
+/// Time counts in rounds of `retry_interval`, so a pause of this process costs only one round.
 #[derive(Debug, Default)]
 struct SendTimeout {
     /// Set while a message may be waiting.
@@ -172,7 +172,7 @@ impl<W> Traffic<W> {
         }
     }
 
-    /// How long senders wait for room, and everybody for a connection.
+    /// How long senders wait for room, and how long pending traffic waits for a connection.
     fn give_up_after(&self) -> Duration {
         let config = self.session.config();
         config.retry_interval * config.attempts
@@ -218,8 +218,8 @@ impl<W> Traffic<W> {
                 if self.blocked.len() > FIRST_WAITERS {
                     self.wake_all_at.get_or_insert(now + WAKE_ALL_INTERVAL);
                 }
-                // A stream keeps the queue full while the peer takes everything. It leaves the next
-                // room to a message that waits. With no waiter, the timer is from an earlier
+                // A stream keeps the queue full even while the peer reads everything. It leaves the
+                // next room to a message that waits. With no waiter, the timer is from an earlier
                 // refusal, perhaps hours ago.
                 let streamed = self.session.stream_frames(priority);
                 let has_credit = self.session.has_credit(priority);
@@ -236,7 +236,7 @@ impl<W> Traffic<W> {
 
     /// A sender begins to wait for room for `len` bytes. Later senders leave room for the waiters
     /// ahead of them: for the first, or up to half the queue. They may take any further room, so a
-    /// sender that does not ask again blocks nobody.
+    /// waiter that never retries blocks no other sender.
     pub fn enqueue_waiter(&mut self, priority: Priority, len: usize) -> WaiterKey {
         let (joined, cost) = (&mut self.joined[priority.index()], cost_max(len));
         let key = WaiterKey(priority, *joined);
@@ -254,7 +254,7 @@ impl<W> Traffic<W> {
         was_waiting && first.is_some_and(|(first, _)| key < *first)
     }
 
-    /// Whether a waiter is to give up, if it finds no room now.
+    /// Whether a waiter must give up if it finds no room now.
     #[must_use]
     pub fn has_timed_out(&self, key: WaiterKey) -> bool {
         self.is_stuck(key.0) || !self.blocked.contains_key(&key)
@@ -265,7 +265,7 @@ impl<W> Traffic<W> {
         self.blocked.range(class)
     }
 
-    /// `waiter` learns whether everything of a class up to `number` has arrived.
+    /// `waiter` learns whether every frame of a class up to `number` has arrived.
     pub fn await_delivery(&mut self, now: Time, priority: Priority, number: u64, waiter: W) {
         let since = Some(self.start_send_timeout(now));
         self.waiters.deliveries[priority.index()].push_back((number, Awaited { waiter, since }));
@@ -385,7 +385,8 @@ impl<W> Traffic<W> {
     }
 
     /// Whether a class has been full for `attempts` times `retry_interval`, and not because of a
-    /// running stream. Its senders give up then. Ask after a refused [`submit`](Self::submit).
+    /// running stream. Its senders give up then. Call this after a refused
+    /// [`submit`](Self::submit).
     #[must_use]
     pub fn is_stuck(&self, priority: Priority) -> bool {
         self.backlogs[priority.index()].is_some_and(|it| it.until.is_none())
@@ -423,7 +424,8 @@ impl<W> Traffic<W> {
 
     // Connecting, and giving up.
 
-    /// Where to connect after a [`Stall`]: where the peer was reached last, whichever end dialled.
+    /// Where to connect after a [`Stall`]: the peer's address on the last connection, whichever end
+    /// dialled.
     #[must_use]
     pub fn address(&self) -> Option<SocketAddr> {
         self.address
@@ -446,7 +448,7 @@ impl<W> Traffic<W> {
 
     /// An admitted connection has ended. If it was the last, and this host did not end it
     /// (`is_lost`), the host connects at once. A peer that hangs up soon after each connect, before
-    /// anything has arrived, counts as absent all the time.
+    /// anything has arrived, counts as continuously disconnected.
     pub fn on_disconnected(&mut self, now: Time, is_lost: bool) {
         self.connections = self.connections.saturating_sub(1);
         if self.connections > 0 {
@@ -468,10 +470,10 @@ impl<W> Traffic<W> {
         self.disconnected = Some(last.map_or(disconnected, |(disconnected, ..)| disconnected));
     }
 
-    /// A boot of the peer is declared dead. Unless a later one has them, the requests that have
-    /// left end now, and their callers can ask another node. That may be a false death, so the
-    /// session goes on. The other requests wait for it to resume or to end, when it is certain that
-    /// they have not arrived.
+    /// A boot of the peer is declared dead. Unless the session is with a later boot, the requests
+    /// already sent end now, so that their callers can ask another node. The peer may in fact be
+    /// alive, so the session continues. Unsent requests wait until it resumes or ends; if it ends,
+    /// they have certainly not arrived.
     pub fn on_dead(&mut self, boot: u64, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         if boot < self.boot {
             return;
@@ -488,7 +490,7 @@ impl<W> Traffic<W> {
         }
     }
 
-    /// Handles the timers. [`Stall::Failed`] has been reported to `sink` before.
+    /// Handles the timers. Before it returns [`Stall::Failed`], it reports the loss to `sink`.
     pub fn tick(
         &mut self,
         now: Time,
@@ -587,14 +589,14 @@ impl<W> Traffic<W> {
         self.backlogs.iter().flatten().filter_map(|it| it.until)
     }
 
-    /// Ends the session. What was under way is lost, in both directions.
+    /// Ends the session. All pending traffic is lost, in both directions.
     pub fn give_up(&mut self, sink: &mut impl FnMut(TrafficOutput<'_, W>)) -> Lost {
         let lost = self.session.give_up();
         self.waiters.pass_on(Output::Lost(lost), sink);
         lost
     }
 
-    /// Whether anything is to come from the peer.
+    /// Whether this end still expects anything from the peer.
     fn is_awaited(&self) -> bool {
         self.session.is_unfinished()
             || !self.waiters.requests.is_empty()
@@ -611,7 +613,7 @@ struct Request<W> {
     waiter: W,
 }
 
-/// Who waits for the peer to confirm a message, a reply or a stream.
+/// A caller that waits for the peer to confirm a message, a reply or a stream.
 #[derive(Debug)]
 struct Awaited<W> {
     waiter: W,
@@ -619,7 +621,7 @@ struct Awaited<W> {
     since: Option<u64>,
 }
 
-/// Who waits for what in the present session.
+/// The waiters of the current session.
 #[derive(Debug)]
 struct Waiters<W> {
     /// Per class, in the order of the numbers that they wait for.
@@ -685,7 +687,7 @@ impl<W> Waiters<W> {
         }
     }
 
-    /// Ends the messages whose first round `is_late`. Returns whether others wait.
+    /// Ends the messages whose first round `is_late`. Returns whether other messages still wait.
     fn end_late(
         &mut self,
         is_late: impl Fn(u64) -> bool,
@@ -709,7 +711,7 @@ impl<W> Waiters<W> {
         others_wait
     }
 
-    /// The session is over.
+    /// Ends all sends of a session that has ended.
     fn lose(&mut self, lost: &Lost, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         let outcome = |priority: usize, number| match number > lost.reached[priority] {
             true => Outcome::Undelivered,

@@ -3,10 +3,10 @@
 //! With fixed-width integers the bytes equal those of other codecs of the same family, so the crate
 //! can be exchanged without a change on the wire. Invariants:
 //!
-//! * I1: [`decode`] is total: hostile bytes give a [`DecodeError`], never a panic.
-//! * I2: what a claimed length of text or bytes may allocate is bounded by the length of the bytes,
-//!   not by the claim; a claimed number of elements reserves at most serde's 1 MiB, and gives it
-//!   back when the bytes run out.
+//! * I1: [`decode`] never panics: hostile bytes give a [`DecodeError`].
+//! * I2: the allocation for a string or a byte array is bounded by the size of the input, not by
+//!   its length prefix. The element count of a collection reserves at most serde's 1 MiB, which is
+//!   freed when the input runs out.
 //! * I3: a value is decoded only from exactly its own bytes; left-over bytes are an error.
 //!
 //! Deliberately absent: recursive types and collections of zero-size elements, which no limit
@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sum::Digest;
 
-/// Why bytes are not a value.
+/// Why bytes do not decode.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum DecodeError {
     /// A type this version does not know.
@@ -36,25 +36,25 @@ pub enum DecodeError {
         /// The type code that was read.
         code: u8,
     },
-    /// More bytes than any such value has.
-    #[error("{len} bytes are more than any such value has")]
+    /// The input exceeds the size limit.
+    #[error("{len} bytes exceed the size limit of an encoded value")]
     TooLong {
         /// Bytes given.
         len: usize,
     },
     /// Bytes were left over.
-    #[error("{len} bytes too many")]
+    #[error("{len} bytes are left over after the value")]
     Trailing {
         /// The number of bytes left over.
         len: usize,
     },
     /// The bytes are not a value of the type.
-    #[error("not a value of its type")]
+    #[error("the bytes are not a valid encoding of the expected type")]
     Malformed,
 }
 
-/// Appends the bytes of `value`. Total: the types of this project encode without fail; if one ever
-/// did not, `bytes` would be left as it was.
+/// Appends the bytes of `value`. The types of this project always encode; if one ever failed,
+/// `bytes` would be left as it was.
 pub fn encode<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
     let before = bytes.len();
     let written = bincode::serde::encode_into_writer(value, Append(bytes), CONFIG);
@@ -75,10 +75,10 @@ pub fn to_vec<T: Serialize>(value: &T) -> Vec<u8> {
     bytes
 }
 
-/// Appends the bytes of a value whose type is the host's, and may have no such encoding.
+/// Appends the bytes of a value of one of the host's types, whose encoding may fail.
 ///
 /// # Errors
-/// What the codec says; `bytes` is left as it was.
+/// The error message of the codec; `bytes` is left as it was.
 pub fn try_encode<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(), String> {
     let before = bytes.len();
     let written = bincode::serde::encode_into_writer(value, Append(bytes), CONFIG);
@@ -132,7 +132,7 @@ pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
     const LARGE_MAX: usize = 128 * 1024 * 1024;
     let config = CONFIG.with_limit::<LARGE_MAX>();
     let mut decoder = DecoderImpl::new(SliceReader::new(bytes), config, ());
-    // bincode takes its limit as a constant. Using up the excess leaves the length of the bytes.
+    // bincode takes its limit as a constant. Claiming the excess lowers it to the input's length.
     let limited = decoder.claim_bytes_read(LARGE_MAX.saturating_sub(bytes.len()));
     let decoded = limited.and_then(|()| BorrowCompat::borrow_decode(&mut decoder));
     let BorrowCompat(value) = decoded.map_err(|_| DecodeError::Malformed)?;
@@ -142,12 +142,12 @@ pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError>
     }
 }
 
-/// No value of this project has more bytes.
+/// The maximum size in bytes of a value that [`decode`] accepts.
 pub const BYTES_MAX: usize = 16 * 1024 * 1024;
 
 const CONFIG: Configuration<LittleEndian, Fixint> = config::legacy();
 
-/// The reader does not tell how many bytes it has left, so this takes them.
+/// The reader does not expose how many bytes it has left, so this consumes and counts them.
 fn count_rest(reader: &mut SliceReader<'_>) -> usize {
     iter::from_fn(|| reader.take_bytes(1).ok()).count()
 }

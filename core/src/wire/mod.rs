@@ -26,13 +26,13 @@ pub enum Message {
     Raft(raft::Message),
     /// Proposals.
     Control(control::Message),
-    /// State that nodes write about themselves.
+    /// State that nodes publish about themselves.
     Gossip(gossip::Message),
 }
 
 /// The one table of messages. A row has the type code, which is frozen and never given out again,
 /// the message, the priority it is sent with, and perhaps its `Queueing`. Encoding, decoding and
-/// [`MESSAGES`] follow.
+/// [`MESSAGES`] are generated from it.
 macro_rules! messages {
     ($($part:ident($module:ident) {
         $($code:literal $name:ident $priority:ident $($queueing:ident)?;)*
@@ -81,8 +81,9 @@ macro_rules! messages {
     };
 }
 
-// All of Raft is critical, entries too. A leader may queue megabytes of them, so a message
-// overtakes if a timeout waits for it and it need not follow those entries.
+// All Raft messages have the priority `Critical`, including those with entries. A leader may queue
+// megabytes of them, so a message overtakes if a timeout waits for it and it need not follow those
+// entries.
 messages! {
     Membership(membership) {
         0x10 Ping Critical Overtakes;
@@ -129,7 +130,7 @@ messages! {
     }
 }
 
-/// What a message does if others of its priority wait in the connection.
+/// How a message is queued behind others of the same priority.
 enum Queueing {
     InOrder,
     Overtakes,

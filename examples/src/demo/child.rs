@@ -1,5 +1,5 @@
-//! One node: a process of its own that serves writes while it holds the role, reports what it sees
-//! and takes orders.
+//! One node, in its own process. It serves writes while it holds the role, reports its events and
+//! executes the parent's orders.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,32 +22,32 @@ use crate::transfers::{self, Account};
 /// The time between two polls of the node's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How a node is started; the demo starts its nodes itself.
+/// The arguments of a node; the demo starts its nodes itself.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Arguments {
     /// The directory of its certificate, key and log.
     #[arg(long)]
     home: PathBuf,
-    /// Where it listens.
+    /// The address to listen on.
     #[arg(long)]
     listen: SocketAddr,
     /// The voters are numbered from 1 to this.
     #[arg(long)]
     voters: u64,
-    /// Where the others listen.
+    /// The addresses of the other nodes.
     #[arg(long, value_delimiter = ',')]
     seeds: Vec<SocketAddr>,
-    /// Where its boot is recorded.
+    /// The directory for its recording.
     #[arg(long)]
     record: Option<PathBuf>,
-    /// Should its log be damaged: give it up, and be rebuilt from the others.
+    /// If its log is damaged, discard it and rebuild from the other nodes.
     #[arg(long)]
     rebuild: bool,
 }
 
 /// Why a node did not start.
 pub(crate) enum Trouble {
-    /// Somebody else listens on its port.
+    /// Another process listens on its port.
     PortBusy,
     /// Its log is damaged.
     Damaged(String),
@@ -80,7 +80,7 @@ pub(crate) async fn start(
         .configure(move |config| {
             config.voters = (1..=voters).map(NodeId).collect();
             config.roles = vec![role];
-            // So few that even a short demo cuts its logs, and brings up by snapshots.
+            // So low that even a short demo compacts its logs, and catches nodes up by snapshot.
             config.raft.snapshot_bytes = 64 << 10;
         });
     if let Some(directory) = record {
@@ -97,7 +97,7 @@ pub(crate) async fn start(
     Ok(manager)
 }
 
-/// Gives up the log of a node.
+/// Discards the log of a node.
 async fn rebuild(home: &Path, listen: SocketAddr) -> Result<(), Trouble> {
     let builder = ClusterNetworkManager::builder(listen).home(home);
     builder.rebuild().await.map_err(trouble)
@@ -184,7 +184,7 @@ fn tell(report: &Report) {
     }
 }
 
-/// Waits until this node votes, which one that is rebuilt does not for a while.
+/// Waits until this node votes. A node that is being rebuilt does not vote for a while.
 async fn tell_of_vote(manager: ClusterNetworkManager) {
     while let Ok(status) = manager.status().await {
         if status.role != Role::Learner && !status.voters.is_joint() {
@@ -194,7 +194,7 @@ async fn tell_of_vote(manager: ClusterNetworkManager) {
     }
 }
 
-/// Reports what happens in the cluster.
+/// Reports the cluster's events.
 #[allow(clippy::wildcard_enum_match_arm)] // The runtime's events are an open set.
 async fn watch(mut events: Events) {
     while let Some(event) = events.next().await {
@@ -245,7 +245,7 @@ async fn watch(mut events: Events) {
                     end: plan.end.map(|end| (is_well(&end), end.to_string())),
                 });
             }
-            // The demo does not need the rest, nor whatever will be added.
+            // The demo ignores all other events, including future ones.
             _ => {}
         }
     }
@@ -284,8 +284,8 @@ async fn serve(manager: ClusterNetworkManager, account: Account) {
     }
 }
 
-/// Writes under the epoch this node holds the role under. Should the role move in the meantime, the
-/// log refuses it.
+/// Writes under this node's epoch of the role. If the role moves meanwhile, the log refuses the
+/// write.
 async fn write_as_holder(manager: &ClusterNetworkManager, write: Write) -> Written {
     let Some(state) = manager.role(primary()).state() else {
         return Written::Elsewhere { holder: None };
@@ -331,7 +331,7 @@ async fn restart(manager: &ClusterNetworkManager, voters: u64, verify: Duration)
     }
 }
 
-/// Takes orders until there will be none.
+/// Executes orders until the input ends.
 async fn obey(manager: &ClusterNetworkManager, voters: u64) {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Ok(Some(line)) = lines.next_line().await {
@@ -358,7 +358,7 @@ async fn obey(manager: &ClusterNetworkManager, voters: u64) {
                 Ok(effect) => (true, format!("{effect:?}")),
                 Err(refused) => (false, refused.to_string()),
             },
-            // No answer is no refusal.
+            // A missing answer does not count as a refusal.
             Err(error) => (true, error.to_string()),
         };
         tell(&Report::Wrote { accepted, why });

@@ -25,7 +25,7 @@ use crate::report::millis;
 
 /// The client's node number; the voters are numbered from 1.
 pub(crate) const NODE: u64 = 100;
-/// Commands under way at a time.
+/// The number of concurrent commands.
 const WORKERS: u64 = 8;
 /// How long one attempt may take before it is repeated.
 pub(crate) const ATTEMPT: Duration = Duration::from_millis(300);
@@ -37,27 +37,27 @@ pub(crate) const PROMPT: Duration = Duration::from_secs(1);
 /// How long a command is tried before the demo has failed.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What has been acknowledged so far.
+/// The acknowledgements so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Progress {
     /// Commands.
     pub(crate) acknowledged: u64,
-    /// The last one.
+    /// The time of the last acknowledgement.
     pub(crate) last: Option<Instant>,
-    /// The last one of each worker.
+    /// The time of each worker's last acknowledgement.
     last_of: [Option<Instant>; WORKERS as usize],
-    /// The longest time between two.
+    /// The longest time between two acknowledgements.
     pub(crate) longest_gap: Duration,
     /// Commands that took longer than a second.
     pub(crate) failed: u64,
 }
 
-/// What the registers say at the end.
+/// The final comparison of the registers with the acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Audit {
     /// Commands acknowledged.
     pub(crate) acknowledged: u64,
-    /// Of them, those that are not in the registers.
+    /// Acknowledged commands that are missing from the registers.
     pub(crate) lost: u64,
     /// Commands that took effect more than once.
     pub(crate) doubled: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Audit {
     pub(crate) longest_gap_ms: u64,
 }
 
-/// Each ends with its number and how many of its commands were acknowledged.
+/// Each worker returns its number and how many of its commands were acknowledged.
 type Workers = JoinSet<io::Result<(u64, u64)>>;
 
 /// The client.
@@ -113,7 +113,7 @@ impl Client {
     /// Waits until the client knows who holds the role.
     ///
     /// # Errors
-    /// When it does not get to know it within `timeout`.
+    /// When it does not learn the holder within `timeout`.
     pub(crate) async fn ready(&self, timeout: Duration) -> io::Result<()> {
         let deadline = Instant::now() + timeout;
         while self.holder().is_none() {
@@ -125,7 +125,7 @@ impl Client {
         Ok(())
     }
 
-    /// Lets the commands flow.
+    /// Starts sending commands.
     pub(crate) fn start(&self) {
         let mut workers = self
             .workers
@@ -137,12 +137,12 @@ impl Client {
         }
     }
 
-    /// What has been acknowledged so far.
+    /// The acknowledgements so far.
     pub(crate) fn progress(&self) -> Progress {
         *self.progress.borrow()
     }
 
-    /// The moment of the first acknowledgement after `since` by another holder than `node`.
+    /// The moment of the first acknowledgement after `since` by a holder other than `node`.
     ///
     /// # Errors
     /// When there is none for a minute.
@@ -157,8 +157,8 @@ impl Client {
         served.ok_or_else(|| late("commands are acknowledged again"))
     }
 
-    /// Waits until each worker has had a command acknowledged after `since`; the moment of the last
-    /// one's.
+    /// Waits until each worker has had a command acknowledged after `since`. Returns the time at
+    /// which the last worker was served.
     ///
     /// # Errors
     /// When a worker waits for a minute.
@@ -171,7 +171,7 @@ impl Client {
         served.ok_or_else(|| late("every client is served again"))
     }
 
-    /// The longest time without an acknowledgement so far; from here on it is measured anew.
+    /// The longest time without an acknowledgement so far. Resets the measurement.
     pub(crate) fn take_longest_gap(&self) -> Duration {
         let mut longest = Duration::ZERO;
         self.progress
@@ -197,8 +197,8 @@ impl Client {
             .await
             .into_iter()
             .collect::<io::Result<Vec<(u64, u64)>>>()?;
-        // The barrier stands behind every acknowledged command in the log: once it is applied here,
-        // so are they.
+        // The barrier follows every acknowledged command in the log: once it is applied here, so
+        // are they.
         let barrier = self.manager.propose(control::Command::Barrier).await?;
         barrier.outcome.map_err(io::Error::other)?;
         let Progress {
@@ -238,13 +238,13 @@ impl Client {
         self.manager.shutdown().await;
     }
 
-    /// Who holds the role, as far as the client knows.
+    /// The role's holder, as far as the client knows.
     pub(crate) fn holder(&self) -> Option<NodeId> {
         let request = Request::to_role(child::primary());
         self.manager.route(&request).ok()
     }
 
-    /// One worker: commands one after the other; its number, and how many were acknowledged.
+    /// Sends one command after another. Returns the worker's number and how many were acknowledged.
     async fn work(&self, worker: u64) -> io::Result<(u64, u64)> {
         let mut request = 0;
         let mut events = self.manager.subscribe_to_events();
@@ -265,8 +265,8 @@ impl Client {
         Ok((worker, request))
     }
 
-    /// Repeats a command until it is acknowledged. Once another node holds the role it asks that
-    /// one, since the node that was asked may be dead.
+    /// Repeats a command until it is acknowledged. Once another node holds the role it asks the new
+    /// holder, since the old one may be dead.
     async fn insist(&self, write: &Write, events: &mut Events) -> io::Result<()> {
         let payload = serde_json::to_vec(&Ask::Write(write.clone()))?;
         let begun = Instant::now();
@@ -289,7 +289,7 @@ impl Client {
         }
     }
 
-    /// Waits until another node than this one holds the role.
+    /// Waits until a node other than `holder` holds the role.
     async fn moved(&self, holder: NodeId, events: &mut Events) {
         while self.holder().is_none_or(|now| now == holder) {
             if events.next().await.is_none() {

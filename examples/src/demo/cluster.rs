@@ -21,10 +21,11 @@ const PORTS_TRIED_MAX: usize = 20;
 /// How long a process may take from closing its output to its end.
 const EXIT: Duration = Duration::from_millis(200);
 
-/// A byte in what is restated at the head of a segment, behind which there is a record always.
+/// The offset of a byte in the state that a segment repeats at its head. A record always follows
+/// it.
 const HEAD_BYTE: usize = 26;
 
-/// A report, by whom and when it was read.
+/// A report, with its sender and the time it was read.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
     /// When.
@@ -83,7 +84,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Where the nodes listen.
+    /// The nodes' listen addresses.
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         self.processes
             .values()
@@ -99,7 +100,7 @@ impl Cluster {
         self.signal(node, "-STOP")
     }
 
-    /// Lets a paused process go on, with SIGCONT.
+    /// Resumes a paused process with SIGCONT.
     ///
     /// # Errors
     /// When the signal cannot be sent.
@@ -135,7 +136,7 @@ impl Cluster {
         Ok(at)
     }
 
-    /// Starts a node again from what its disk holds.
+    /// Restarts a node from its data on disk.
     ///
     /// # Errors
     /// When the process cannot be started.
@@ -159,7 +160,7 @@ impl Cluster {
         std::fs::write(segment, bytes)
     }
 
-    /// Starts a node with a damaged log: it is to be rebuilt from the others.
+    /// Starts a node with a damaged log, to be rebuilt from the other nodes.
     ///
     /// # Errors
     /// When the process cannot be started.
@@ -217,7 +218,7 @@ impl Cluster {
     /// Stops everything.
     pub(crate) async fn stop(&mut self) {
         for process in self.processes.values_mut() {
-            // The end of its orders ends a node in good order.
+            // Closing a node's input shuts it down gracefully.
             process.orders = None;
         }
         for process in self.processes.values_mut() {
@@ -233,10 +234,10 @@ impl Cluster {
         }
     }
 
-    /// Does what a supervisor does: starts a process again that has ended because it wants to be.
+    /// Acts as a supervisor: restarts a process that has exited in order to be restarted.
     async fn supervise(&mut self, node: u64) -> io::Result<()> {
         let process = self.processes.get_mut(&node);
-        // One that was killed is no longer here, and its next process may run already.
+        // A killed process is no longer listed, and its successor may run already.
         let Some(child) = process.and_then(|process| process.child.as_mut()) else {
             return Ok(());
         };
@@ -330,8 +331,7 @@ impl Process {
     }
 }
 
-/// An address nobody listens on right now. Somebody else may take it before we do: then another is
-/// tried.
+/// An address that is free right now. If another process takes it first, the demo tries another.
 pub(crate) fn free_address() -> io::Result<SocketAddr> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
 }

@@ -1,4 +1,4 @@
-//! The demo in your hands: keys with return, a status line every second.
+//! The interactive demo: reads keys followed by Return, and prints a status line every second.
 
 use std::io;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(crate) async fn play(scenario: &mut Scenario<'_>, client: &Client) -> io::Re
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let (mut killed, mut paused) = (Vec::new(), None);
     loop {
-        // Reading the reports for a second is also the rhythm of the status line.
+        // Reading the reports for a second also sets the interval of the status line.
         let line = tokio::time::timeout(Duration::from_millis(1), lines.next_line()).await;
         match line
             .as_ref()

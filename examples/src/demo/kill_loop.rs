@@ -1,5 +1,5 @@
-//! The kill loop: every two seconds a process is killed with `kill -9` and restarted from its disk,
-//! two times of three the holder of the role. No acknowledged command may be lost.
+//! The kill loop: every two seconds a process is killed with `kill -9` and restarted from its disk.
+//! Two times out of three it is the holder of the role. No acknowledged command may be lost.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ pub(crate) struct Options {
     pub(crate) nodes: u64,
     /// How long the loop runs.
     pub(crate) span: Duration,
-    /// One of the killed finds its log damaged, and is rebuilt from the others.
+    /// One killed node finds its log damaged, and is rebuilt from the others.
     pub(crate) damages: bool,
 }
 
@@ -32,17 +32,17 @@ pub(crate) struct Options {
 pub(crate) struct KillLoop {
     /// Processes killed, and started again.
     pub(crate) kills: u64,
-    /// Of them, holders of the role.
+    /// Killed processes that held the role.
     pub(crate) holders_killed: u64,
-    /// Of them, processes whose log was damaged: they refused to start, and were rebuilt.
+    /// Killed processes whose log was damaged: they refused to start, and were rebuilt.
     pub(crate) rebuilt: u64,
-    /// What became of the commands.
+    /// The audit of the commands.
     #[serde(flatten)]
     pub(crate) audit: Audit,
 }
 
 impl KillLoop {
-    /// Whether everything held that had to.
+    /// Whether every check passed.
     pub(crate) fn ok(&self) -> bool {
         let audit = &self.audit;
         self.kills > 0 && audit.acknowledged > 0 && audit.lost == 0 && audit.doubled == 0
@@ -71,7 +71,7 @@ impl KillLoop {
     }
 }
 
-/// Runs the kill loop, then counts.
+/// Runs the kill loop, then audits the commands.
 ///
 /// # Errors
 /// When service is not back within a minute of a kill, or a process fails.

@@ -1,6 +1,6 @@
 //! The cluster under load: all nodes in one process, each sending to all others through the public
-//! API, at the promised rate and then as fast as they can. Then they ask each other, and one of
-//! them becomes slow.
+//! API, at the promised rate and then as fast as they can. Then they send each other requests, and
+//! one of them becomes slow.
 
 mod relief;
 mod spans;
@@ -22,39 +22,39 @@ use self::spans::Spans;
 use crate::child::{self, Trouble};
 use crate::report::Narrator;
 
-/// What every node must send, and how soon its messages must be there.
+/// The rate that every node must reach, and the limit on delivery time.
 const RATE_MIN: f64 = 100_000.0;
 const DELIVERY_MAX: Duration = Duration::from_millis(10);
-/// Bytes of a message; the first eight say when it left.
+/// Bytes of a message; the first eight hold its send time.
 const MESSAGE_BYTES: usize = 256;
 /// Messages handed over at once.
 const BATCH: usize = 128;
 /// How long a cluster may take to form.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What one node did.
+/// The results of one node.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Row {
     node: u64,
-    /// Messages per second that it sent and the others have.
+    /// Messages per second that it sent and its peers acknowledged.
     sent: f64,
     /// Messages per second that it received.
     received: f64,
-    /// From the sender's call to the receiver's hands.
+    /// From the sender's call to delivery at the receiver.
     delivery_p50_us: f64,
     delivery_p99_us: f64,
 }
 
-/// What all of them did, for a time, at one pace.
+/// The results of all nodes for one phase at one rate.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Phase {
     pace: &'static str,
     rows: Vec<Row>,
-    /// What the process held after each quarter, in MiB; empty where the system does not tell.
+    /// The resident memory after each quarter, in MiB; empty if the system does not report it.
     resident_mib: Vec<u64>,
 }
 
-/// All phases, and whether the promise was kept.
+/// All phases, and whether the targets were met.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Outcome {
     at_rate: Phase,
@@ -72,7 +72,7 @@ struct Host {
     service: Arc<Service>,
 }
 
-/// Runs the load; true if the promise was kept.
+/// Runs the load; true if the targets were met.
 ///
 /// # Errors
 /// When the cluster does not form.
@@ -163,7 +163,7 @@ async fn form(directory: &Path, nodes: u64) -> io::Result<Vec<Host>> {
     Ok(hosts)
 }
 
-/// Takes what arrives, and notes how long it took.
+/// Receives messages, and records their delivery times.
 async fn take(
     manager: ClusterNetworkManager,
     spans: Arc<Mutex<Spans>>,
@@ -194,7 +194,7 @@ fn micros(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Lets all send to all for some time, at a rate per node or as fast as they can.
+/// Has every node send to all others for some time, at a rate per node or as fast as they can.
 async fn drive(
     hosts: &[Host],
     span: Duration,
@@ -232,7 +232,7 @@ async fn drive(
     (rows, resident)
 }
 
-/// What this process holds, where the system tells.
+/// The resident memory of this process, if the system reports it.
 fn resident_mib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status
@@ -309,7 +309,7 @@ impl Sender {
         while under_way.join_next().await.is_some() {}
     }
 
-    /// Sends this many messages that leave now; they count when the other node has them.
+    /// Sends `count` messages now. They count once the peer acknowledges them.
     async fn send(&self, count: usize) {
         let mut body = [7; MESSAGE_BYTES];
         body[..8].copy_from_slice(&micros(self.start).to_le_bytes());

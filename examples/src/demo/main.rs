@@ -1,4 +1,4 @@
-//! The main job: five processes on loopback, mutual TLS between them, a steady stream of
+//! The main demo: five processes on loopback, mutual TLS between them, a steady stream of
 //! acknowledged commands, and `kill -9` for the leader. Exit code 0 only if every check held.
 
 mod child;
@@ -50,7 +50,8 @@ struct Arguments {
     /// others.
     #[arg(long, requires = "kill_loop")]
     damage: bool,
-    /// Play yourself: k kill the leader, p pause or resume it, r restart the killed, q quit.
+    /// Control the demo by keys: k kill the leader, p pause or resume it, r restart killed nodes, q
+    /// quit.
     #[arg(long, conflicts_with = "json")]
     interactive: bool,
     /// Record every node in this directory, to be replayed by `cargo sim replay`.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sessions::Count;
 
-/// What a child reports, one per line on its standard output.
+/// A child's reports, one per line on its standard output.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub(crate) enum Report {
@@ -15,51 +15,51 @@ pub(crate) enum Report {
     Started {
         /// Which start of the node this is.
         boot: u64,
-        /// Where its page is.
+        /// The address of its status page.
         page: Option<SocketAddr>,
     },
     /// The port was taken; it stops, to be started again on another.
     PortBusy,
     /// Its output has ended; the parent reports that itself.
     Ended,
-    /// It cannot go on.
+    /// It has failed.
     Failed {
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// It does not start from its log, which is given up for it to be rebuilt.
+    /// It refuses to start from its log, which is then discarded for a rebuild.
     Refused {
-        /// Why.
+        /// The reason.
         why: String,
     },
     /// It votes: its log says so, and no change of voters is under way.
     Votes,
-    /// It knows who leads.
+    /// Its known leader has changed.
     Leader {
-        /// Who, if anyone.
+        /// The leader, if there is one.
         node: Option<u64>,
         /// In which term.
         term: u64,
     },
     /// A member joined.
     Joined {
-        /// Who.
+        /// The member.
         node: u64,
-        /// In which boot.
+        /// The member's boot.
         boot: u64,
     },
     /// A member is suspected.
     Suspected {
-        /// Who.
+        /// The member.
         node: u64,
-        /// In which boot.
+        /// The member's boot.
         boot: u64,
     },
     /// A member was declared dead.
     Died {
-        /// Who.
+        /// The member.
         node: u64,
-        /// In which boot.
+        /// The member's boot.
         boot: u64,
     },
     /// A role changed hands.
@@ -71,25 +71,25 @@ pub(crate) enum Report {
         /// Under which epoch.
         epoch: u64,
     },
-    /// A rolling restart went on, or ended.
+    /// A rolling restart advanced or ended.
     Restart {
-        /// Nodes that are restarted, and well.
+        /// Nodes that have restarted and are healthy.
         done: u32,
-        /// Whose turn it is.
+        /// The node that restarts now.
         current: Option<u64>,
-        /// How it ended, and whether well.
+        /// Whether it succeeded, and how it ended.
         end: Option<(bool, String)>,
     },
     /// The answer to [`Order::WriteUnder`].
     Wrote {
         /// Whether the write was accepted.
         accepted: bool,
-        /// What the log says of it.
+        /// The log's outcome for the write.
         why: String,
     },
 }
 
-/// What the parent orders, one per line on a child's standard input. The end of the input ends the
+/// The parent's orders, one per line on a child's standard input. The end of the input ends the
 /// child.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "order", rename_all = "snake_case")]
@@ -101,17 +101,17 @@ pub(crate) enum Order {
     },
     /// Restart all voters one by one.
     RollingRestart {
-        /// How long each must be well before the next one's turn.
+        /// How long each must be healthy before the next one's turn.
         verify_ms: u64,
     },
     /// Coordinate a large transfer from this node's account to that of another one.
     Transfer {
-        /// Which.
+        /// The receiving node.
         to: u64,
     },
 }
 
-/// What a client asks of a node.
+/// A client's request to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Ask {
@@ -119,16 +119,16 @@ pub(crate) enum Ask {
     Write(Write),
     /// To count a request in a session.
     Count(Count),
-    /// What is on its account.
+    /// To return the books of its account.
     Books,
 }
 
 /// A client's request to the holder of the role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Write {
-    /// Who asks.
+    /// The client id.
     pub(crate) client: u64,
-    /// Which of its requests.
+    /// The request id.
     pub(crate) request: u64,
     /// The register.
     pub(crate) key: String,
@@ -140,19 +140,19 @@ pub(crate) struct Write {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Written {
-    /// Committed and applied; the register has been written so often.
+    /// Committed and applied.
     Acknowledged {
-        /// How often.
+        /// How often the register has been written.
         version: u64,
     },
-    /// This node does not hold the role; that one may.
+    /// This node does not hold the role.
     Elsewhere {
-        /// Who.
+        /// The holder, if this node knows it.
         holder: Option<u64>,
     },
-    /// Not now: ask again with the same request.
+    /// A temporary failure: retry the same request.
     Again {
-        /// Why.
+        /// The reason.
         why: String,
     },
 }

@@ -1,4 +1,4 @@
-//! What the demo prints: a line per moment, and the summary that decides the exit code.
+//! The demo's output: a line per event, and the summary that decides the exit code.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::transfers::TransferAudit;
 /// How long the demo may take.
 const TOTAL_MAX_MS: u64 = 90_000;
 
-/// Prints what happens at once, unless only the summary is wanted.
+/// Prints events as they happen, unless only the summary is wanted.
 pub(crate) struct Narrator {
     /// Print nothing.
     pub(crate) silent: bool,
@@ -26,7 +26,7 @@ impl Narrator {
     }
 }
 
-/// What it took to replace a leader that was paused with SIGSTOP. Times are from the pause.
+/// The failover from a leader that was paused with SIGSTOP. Times are from the pause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Pause {
     /// Another leader was elected.
@@ -44,11 +44,11 @@ pub(crate) struct Pause {
 /// A restart of all nodes, one by one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct RollingRestart {
-    /// Nodes that were restarted, and well for two seconds.
+    /// Nodes that were restarted, and healthy for two seconds.
     pub(crate) restarted: u32,
-    /// All of them were.
+    /// Whether all nodes were restarted.
     pub(crate) ended_well: bool,
-    /// Commands and requests in sessions that nobody answered within a second.
+    /// Commands and requests in sessions that got no answer within a second.
     pub(crate) failed_requests: u64,
     /// Commands acknowledged meanwhile.
     pub(crate) acknowledged: u64,
@@ -58,21 +58,21 @@ pub(crate) struct RollingRestart {
     pub(crate) took_ms: u64,
 }
 
-/// The figures of a run. Times are in milliseconds from the kill, unless said.
+/// The figures of a run. Times are in milliseconds from the kill, unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Summary {
     /// Processes.
     pub(crate) nodes: u64,
     /// From the start of the processes to the last count.
     pub(crate) total_ms: u64,
-    /// What became of the commands.
+    /// The audit of the commands.
     #[serde(flatten)]
     pub(crate) audit: Audit,
     /// The leader that was paused.
     pub(crate) pause: Pause,
-    /// What became of the sessions.
+    /// The audit of the sessions.
     pub(crate) sessions: SessionAudit,
-    /// What became of the transfers between the nodes' accounts.
+    /// The audit of the transfers between the nodes' accounts.
     pub(crate) transfers: TransferAudit,
     /// The restart of all nodes.
     pub(crate) rolling_restart: RollingRestart,
@@ -93,7 +93,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// What had to hold, and whether it did.
+    /// Each check, and whether it passed.
     pub(crate) fn checks(&self) -> [(&'static str, bool); 15] {
         let audit = &self.audit;
         [
@@ -202,7 +202,7 @@ impl Summary {
 /// Prints figures as one JSON object, with the verdict on them.
 ///
 /// # Errors
-/// When the figures are no object of JSON.
+/// When the figures are not a JSON object.
 pub(crate) fn print_object(figures: &impl Serialize, ok: bool) -> serde_json::Result<()> {
     let mut object = serde_json::to_value(figures)?;
     object["ok"] = ok.into();

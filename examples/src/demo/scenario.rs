@@ -21,29 +21,29 @@ use crate::transfers::Transfers;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long commands flow before the kill, after the failover, and after the return.
 const STEADY: Duration = Duration::from_secs(2);
-/// How long a restarted node must be well before the next one's turn.
+/// How long a restarted node must be healthy before the next one's turn.
 const VERIFY: Duration = Duration::from_secs(2);
 
 /// What the nodes have reported so far.
 #[derive(Debug, Default)]
 struct Known {
-    /// Whom each node takes for the leader, and in which term.
+    /// The leader and term that each node knows.
     leaders: BTreeMap<u64, (Option<u64>, u64)>,
     /// The boot of each member that each node knows.
     members: BTreeMap<u64, BTreeMap<u64, u64>>,
     boots: BTreeMap<u64, u64>,
-    /// Where the page of each node is.
+    /// The address of each node's status page.
     pages: BTreeMap<u64, SocketAddr>,
-    /// Who has said that it votes.
+    /// The nodes that have reported that they vote.
     voting: BTreeSet<u64>,
-    /// Who did not start from its log, and why.
+    /// The nodes that refused to start from their logs, and why.
     refused: BTreeMap<u64, String>,
-    /// Who holds the role, under which epoch.
+    /// The role's holder and epoch.
     primary: Option<(u64, u64)>,
     wrote: Option<(bool, String)>,
-    /// Whose turn it has been in the rolling restart.
+    /// The nodes that have had their turn in the rolling restart.
     restarting: BTreeSet<u64>,
-    /// Of the rolling restart: how many are done, and how it ended.
+    /// The progress of the rolling restart: how many are done, and how it ended.
     restart: (u32, Option<(bool, String)>),
 }
 
@@ -57,7 +57,7 @@ struct Failover {
     elected: Option<(Instant, u64, u64)>,
 }
 
-/// The demo, as far as it has come.
+/// The state of the running demo.
 pub(crate) struct Scenario<'a> {
     cluster: &'a mut Cluster,
     narrator: &'a Narrator,
@@ -87,7 +87,7 @@ impl<'a> Scenario<'a> {
         }
     }
 
-    /// Until every process listens; where they do.
+    /// Waits until every process listens, and returns their addresses.
     ///
     /// # Errors
     /// When one fails, or takes longer than a minute.
@@ -99,7 +99,7 @@ impl<'a> Scenario<'a> {
         Ok(self.cluster.addresses())
     }
 
-    /// Where the cluster can be watched: the page of a node, not the leader's, which is killed.
+    /// The status page of a node other than the leader, because the leader is killed.
     pub(crate) fn page(&self) -> Option<String> {
         let leader = self.leader().map(|(leader, _)| leader);
         let mut pages = self.known.pages.iter();
@@ -107,7 +107,7 @@ impl<'a> Scenario<'a> {
         Some(format!("http://{page}/"))
     }
 
-    /// Tells it to the end.
+    /// Runs the scenario to its end.
     ///
     /// # Errors
     /// When some part takes longer than a minute, or a process fails.
@@ -170,7 +170,7 @@ impl<'a> Scenario<'a> {
         })
     }
 
-    /// `kill -9`; the moment it was sent.
+    /// Sends `kill -9`, and returns the time of the signal.
     ///
     /// # Errors
     /// When the process cannot be killed.
@@ -195,8 +195,9 @@ impl<'a> Scenario<'a> {
         });
     }
 
-    /// SIGSTOP for the leader, until the others have replaced it and declared it dead. It finds an
-    /// order when it goes on: to write under its epoch, while it still believes that it leads.
+    /// Stops the leader with SIGSTOP until the other nodes have replaced it and declared it dead.
+    /// Before it resumes, it is sent an order to write under its old epoch, so that it writes while
+    /// it still believes that it leads.
     async fn pause_leader(&mut self, client: &Client) -> io::Result<Pause> {
         let placed = |scenario: &Scenario<'_>| scenario.placed();
         let (leader, epoch) = self.until("a leader holds the role", placed).await?;
@@ -223,8 +224,8 @@ impl<'a> Scenario<'a> {
         })
     }
 
-    /// All nodes restart one by one, each well for two seconds before the next, while the commands
-    /// flow.
+    /// All nodes restart one by one, each healthy for two seconds before the next, while the
+    /// commands flow.
     async fn restart_all(
         &mut self,
         client: &Client,
@@ -260,7 +261,7 @@ impl<'a> Scenario<'a> {
         })
     }
 
-    /// Learns what the nodes report for a while.
+    /// Processes the nodes' reports for a while.
     ///
     /// # Errors
     /// When a process fails.
@@ -273,10 +274,10 @@ impl<'a> Scenario<'a> {
     }
 
     /// Damages the log of a killed node, and lets it be rebuilt from the others. Returns when it
-    /// votes again: until then the cluster bears one failure less.
+    /// votes again: until then the cluster tolerates one failure less.
     ///
     /// # Errors
-    /// When it starts from that log all the same, or not after it was given up.
+    /// When it starts from the damaged log, or does not start after the log was discarded.
     pub(crate) async fn rebuild(&mut self, node: u64) -> io::Result<()> {
         self.cluster.damage(node)?;
         let boot = self.known.boots.remove(&node);
@@ -306,7 +307,8 @@ impl<'a> Scenario<'a> {
         self.cluster
     }
 
-    /// Until all know each other, agree who leads, and the leader holds the role.
+    /// Waits until all nodes know each other and agree on the leader, and the leader holds the
+    /// role.
     pub(crate) async fn gather(&mut self, client: &Client) -> io::Result<()> {
         let start = Instant::now();
         let placed = |scenario: &Scenario<'_>| scenario.placed();
@@ -325,8 +327,8 @@ impl<'a> Scenario<'a> {
         Ok(())
     }
 
-    /// Until a new leader is elected, commands of every client are acknowledged again, and the dead
-    /// one is known to be dead. Returns when the first client was served, and the last.
+    /// Waits until a new leader is elected, commands of every client are acknowledged again, and
+    /// the old leader is known to be dead. Returns when the first client was served, and the last.
     async fn fail_over(
         &mut self,
         client: &Client,
@@ -462,7 +464,8 @@ impl<'a> Scenario<'a> {
         }
     }
 
-    /// Every node reports each step of a rolling restart; a new boot also the last one's.
+    /// Every node reports each step of a rolling restart. A restarted node reports the earlier
+    /// steps again.
     fn note_restart(&mut self, done: u32, current: Option<u64>, end: &Option<(bool, String)>) {
         if let Some(node) = current
             && self.known.restarting.insert(node)
@@ -490,11 +493,11 @@ impl<'a> Scenario<'a> {
         self.false_suspicions += u64::from(victim != Some((node, boot)));
     }
 
-    /// The leader, once all know it and each other and it holds the role, and under which epoch.
+    /// The leader and its epoch, once it holds the role and all nodes know it and each other.
     fn placed(&self) -> Option<(u64, u64)> {
         let leader = self.agreed_leader()?;
         let (holder, epoch) = self.known.primary?;
-        // Until all have bootstrapped the cluster, it does not bear the loss of one.
+        // Until all have bootstrapped the cluster, it cannot tolerate the loss of a node.
         let all_vote = self.known.voting.len() as u64 == self.voters;
         (holder == leader && all_vote && self.everyone_alive()).then_some((leader, epoch))
     }

@@ -1,5 +1,5 @@
-//! Clients with sessions: each counts its requests, wherever its session goes on. A reply that is
-//! not the number of its request shows that one was lost, or counted twice.
+//! Clients with sessions: each counts its requests, on whichever node holds its session. A reply
+//! that is not the number of its request shows that one was lost, or counted twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +20,7 @@ const SESSIONS: u64 = 200;
 /// The pause of a client between two requests.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// A request of a client, or its wish for a session.
+/// A client's request, which opens a session if it has none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Count {
     /// Its session, if it has one.
@@ -32,7 +32,7 @@ pub(crate) struct Count {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Counted {
     session: String,
-    /// Who answers.
+    /// The node that answers.
     node: u64,
     /// Requests that the session has seen.
     count: u64,
@@ -60,7 +60,7 @@ impl Counters {
         let (sessions, id) = (self.manager.sessions(), request.session.as_ref());
         let id: Option<SessionId> = id.and_then(|id| id.parse().ok());
         let held = id.and_then(|id| lock(&self.held).remove(&id));
-        // A client that is ahead of it was served elsewhere meanwhile.
+        // A client that is ahead of the held session was served elsewhere meanwhile.
         let is_behind = |held: &Session| matches!(held.turn(request.number), Turn::Early { .. });
         let held = held.filter(|held| !is_behind(held));
         let mut session = match (held, id) {
@@ -97,14 +97,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What became of the sessions.
+/// The audit of the sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct SessionAudit {
     /// Sessions.
     pub(crate) sessions: u64,
-    /// Of them, those that went on at another node.
+    /// Sessions that moved to another node.
     pub(crate) moved: u64,
-    /// Of them, those whose last request was never answered.
+    /// Sessions whose last request was never answered.
     pub(crate) lost: u64,
     /// Requests that were answered.
     pub(crate) requests: u64,
@@ -145,7 +145,7 @@ impl Clients {
         clients
     }
 
-    /// Requests that nobody has answered within a second.
+    /// Requests that got no answer within a second.
     pub(crate) fn failed(&self) -> u64 {
         self.failed.load(Ordering::Relaxed)
     }
@@ -164,8 +164,8 @@ impl Clients {
         }
     }
 
-    /// One client makes a request after the other, each again until it is answered. One that is
-    /// still not answered when the demo ends has lost its session.
+    /// Runs one client, which retries each request until it is answered. A client that still has no
+    /// answer when the demo ends has lost its session.
     async fn work(&self, client: u64) {
         tokio::time::sleep(INTERVAL.mul_f64(client as f64 / SESSIONS as f64)).await;
         let mut request = Count {

@@ -1,5 +1,5 @@
-//! Transfers between the nodes' accounts, by two-phase commit. The sum of all accounts stays what
-//! it was, and each transfer that was said to be committed is on two of them.
+//! Transfers between the nodes' accounts, by two-phase commit. The sum of all accounts stays
+//! constant, and each transfer that was reported as committed appears in two of them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -19,9 +19,9 @@ use tokio::task::JoinSet;
 use crate::client::{ATTEMPT, PAUSE};
 use crate::protocol::Ask;
 
-/// What is on each account at the beginning.
+/// The initial balance of each account.
 const DEPOSIT: i64 = 1000;
-/// Transfers under way at a time.
+/// The number of concurrent transfers.
 const WORKERS: u64 = 4;
 /// The pause of a worker between two transfers.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -33,11 +33,11 @@ const CHECK: Duration = Duration::from_secs(3);
 /// How long a transaction may stay in doubt at the end.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a node has on disk.
+/// A node's account data on disk.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Books {
     balance: i64,
-    /// What is prepared, by transaction.
+    /// The prepared amounts, by transaction.
     prepared: BTreeMap<String, i64>,
     /// Transactions that took effect here.
     committed: u64,
@@ -75,7 +75,7 @@ impl Account {
         Ok(Account { file, books })
     }
 
-    /// What it holds.
+    /// The current books.
     pub(crate) fn books(&self) -> Books {
         let books = self.books.lock();
         books.unwrap_or_else(PoisonError::into_inner).clone()
@@ -93,7 +93,7 @@ impl Account {
             file.write_all(&serde_json::to_vec(&after)?)?;
             file.sync_all()?;
             std::fs::rename(new, &*path)?;
-            // Now the new file is the one that a power failure leaves.
+            // Sync the directory, so that the rename survives a power failure.
             File::open(path.parent().unwrap_or(&path))?.sync_all()?;
             *account.books.lock().unwrap_or_else(PoisonError::into_inner) = after;
             io::Result::Ok(())
@@ -156,19 +156,19 @@ impl Participant for Account {
     }
 }
 
-/// What became of the transfers.
+/// The audit of the transfers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct TransferAudit {
-    /// Those that the coordinator called committed.
+    /// Transfers that the coordinator reported as committed.
     pub(crate) committed: u64,
-    /// Those that it called aborted, because a node was away: they had no effect, and may be
-    /// repeated.
+    /// Transfers that it reported as aborted, because a node was down: they had no effect, and may
+    /// be repeated.
     pub(crate) aborted: u64,
-    /// Those that were in doubt when a node started again.
+    /// Transfers that were in doubt when a node restarted.
     pub(crate) found_in_doubt: u64,
-    /// Those that still are.
+    /// Transfers that are still in doubt.
     pub(crate) left_in_doubt: u64,
-    /// Each committed one is on two accounts, and no money has come or gone.
+    /// Each committed one is on two accounts, and the total is unchanged.
     pub(crate) adds_up: bool,
 }
 
@@ -177,7 +177,7 @@ pub(crate) struct Transfers {
     manager: ClusterNetworkManager,
     voters: u64,
     stopping: Arc<AtomicBool>,
-    /// Each ends with how many of its transfers were committed, and how many aborted.
+    /// Each worker returns how many of its transfers were committed, and how many aborted.
     workers: JoinSet<(u64, u64)>,
 }
 
@@ -240,7 +240,7 @@ pub(crate) async fn transfer_large(manager: &ClusterNetworkManager, to: NodeId) 
     let _killed_before_it_ends = manager.transact(transfer).await;
 }
 
-/// The books of a node, once this holds for them.
+/// The books of a node, once they meet a condition.
 async fn books_when(
     manager: &ClusterNetworkManager,
     node: NodeId,
@@ -258,8 +258,8 @@ async fn books_when(
     }
 }
 
-/// One transfer after the other, between changing pairs of nodes; how many were committed, and
-/// how many aborted.
+/// Runs one transfer after another, between changing pairs of nodes. Returns how many were
+/// committed, and how many aborted.
 async fn work(
     manager: ClusterNetworkManager,
     voters: u64,

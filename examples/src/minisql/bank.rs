@@ -1,9 +1,9 @@
 //! A bank on five nodes, one of which is always about to be killed. Money is neither made nor lost,
 //! and each transfer that was acknowledged has happened, once.
 //!
-//! The clients are ordinary ones of PostgreSQL. Each numbers its transfers and writes the number
-//! down in the same transaction. So when a node dies before it answers, the client repeats the
-//! transfer at another one: if it has happened, its number is taken.
+//! The clients are ordinary PostgreSQL clients. Each numbers its transfers and stores the number in
+//! the same transaction. So when a node dies before it answers, the client repeats the transfer at
+//! another node: if it was committed, its number exists already.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, NODES};
 /// Tables with accounts, and accounts in each.
 const BRANCHES: u64 = 5;
 const ACCOUNTS: u64 = 10;
-/// What is on each account at first.
+/// The initial balance of each account.
 const DEPOSIT: i64 = 1_000_000;
 const CLIENTS: u64 = 4;
 /// How long a client tries before the database counts as gone.
@@ -32,7 +32,7 @@ pub(crate) struct Options {
     /// How long nodes are killed.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Who is killed when, and who pays whom.
+    /// The seed for the kills and the transfers.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// The first of ten free ports.
@@ -87,7 +87,7 @@ impl Teller {
         };
         let answered = client.simple_query(sql).await;
         if answered.is_err() {
-            // What is left of the transaction. A broken connection has none.
+            // Roll back any open transaction. A broken connection has none.
             let _ = client.simple_query("ROLLBACK").await;
         }
         let row = |message| {
@@ -100,7 +100,8 @@ impl Teller {
         Ok(answered?.into_iter().filter_map(row).collect())
     }
 
-    /// Runs statements until they are acknowledged, or have been before: then the error is `done`.
+    /// Runs statements until they are acknowledged, or fail with `done`, which means that an
+    /// earlier attempt took effect.
     async fn run(&mut self, sql: &str, done: &SqlState) -> Result<Rows, Failure> {
         let begun = Instant::now();
         loop {
@@ -160,7 +161,8 @@ impl Teller {
         Ok(())
     }
 
-    /// Compares the transfers with what their client was told, and the accounts with the transfers.
+    /// Compares the transfers with the acknowledgements that their client received, and the
+    /// accounts with the transfers.
     async fn close(&mut self, acknowledged: &[u64]) -> Result<(), Failure> {
         let mut balances = vec![DEPOSIT * i64::try_from(ACCOUNTS)?; usize::try_from(BRANCHES)?];
         for (client, count) in acknowledged.iter().enumerate() {

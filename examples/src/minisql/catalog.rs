@@ -1,4 +1,4 @@
-//! Which tables there are, and which nodes have them: the same on every node.
+//! The catalog: the tables, and the nodes that store each. It is the same on every node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ const OFFER_BYTES: usize = 96;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Catalog {
     pub(crate) tables: BTreeMap<String, Table>,
-    /// How many were ever created.
+    /// How many tables were ever created.
     created: u64,
     /// The roles of all tables, also of dropped ones: a cluster never forgets a role.
     roles: BTreeSet<RoleName>,
@@ -24,13 +24,13 @@ pub(crate) struct Catalog {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Table {
-    /// Never given twice.
+    /// Never reused.
     pub(crate) id: u64,
     /// The holder of this role owns the table.
     pub(crate) role: RoleName,
     /// The statement that creates it.
     pub(crate) sql: String,
-    /// The nodes that have all that was ever acknowledged; none before the first owner.
+    /// The nodes that have every acknowledged write; none before the first owner.
     pub(crate) copies: Vec<NodeId>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) enum Change {
     Drop {
         name: String,
     },
-    /// Only the owner says who has copies, under the epoch of the role.
+    /// Only the owner sets the list of copies, under the epoch of the role.
     Place {
         table: u64,
         copies: Vec<NodeId>,

@@ -44,7 +44,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a node from what its disk holds.
+    /// Starts a node from its data on disk.
     fn spawn(&self, node: u16) -> io::Result<Child> {
         let local = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string();
         let all = (0..NODES).map(|node| local(self.port + NODES + node));

@@ -31,7 +31,7 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// Opens what is in the directory.
+    /// Opens the copies in the directory.
     pub(crate) fn open(me: NodeId, directory: &Path) -> Result<Copies, Failure> {
         fs::create_dir_all(directory)?;
         let copies = Copies {
@@ -46,8 +46,8 @@ impl Copies {
             let id = id.and_then(|id| id.parse().ok());
             id.map(|id| copies.get_or_begin(id)).transpose()?;
         }
-        // What one table has committed, the others were about to: the log need not know of a
-        // transaction that only this node took part in.
+        // If one table has committed a transaction, commit it in the other tables too: the log need
+        // not know of a transaction that only this node took part in.
         let tables = copies.tables().clone();
         for table in tables.values() {
             let (Some(transaction), Some(part)) = (table.holder(), table.prepared()?) else {
@@ -96,7 +96,7 @@ impl Copies {
         block_in_place(|| fs::remove_file(file)).map_err(|error| SqlError::new("58030", error))
     }
 
-    /// The table was dropped.
+    /// Removes the copy of a dropped table.
     pub(crate) fn remove(&self, table: u64) {
         block_in_place(|| {
             let _files = self.files.lock();
@@ -104,7 +104,7 @@ impl Copies {
             // Closing the database syncs it.
             drop(removed);
             for extension in ["db", "db-wal", "db-shm"] {
-                // Not all of them are there, and what stays does no harm.
+                // Some of these files may not exist, and leftovers do no harm.
                 let _ = fs::remove_file(self.file(table, extension));
             }
         });
@@ -119,7 +119,7 @@ impl Copies {
         for operation in operations {
             let part: Part = decode(operation)?;
             let table = self.get(part.table)?;
-            // What it has locked already stays locked meanwhile, also if it is aborted.
+            // The tables that it has locked stay locked meanwhile, even if it is aborted.
             let locked = timeout(LOCK_WAIT, table.lock(transaction)).await;
             locked.unwrap_or_else(|_| Err(SqlError::new(LOCKED, "it is locked for long")))?;
             if table.prepare(self.me, transaction, &part)? {
@@ -144,7 +144,8 @@ impl Participant for Copies {
     async fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Vote {
         let prepared = self.try_prepare(transaction, &operations).await;
         prepared.unwrap_or_else(|error| {
-            // What stays locked because the disk fails is in doubt after the next start.
+            // A transaction that keeps its locks because the disk fails is in doubt after the next
+            // start.
             let _ = self.finish(transaction, false);
             let why = error.to_string();
             Vote::No { why }

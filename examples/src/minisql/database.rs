@@ -1,5 +1,5 @@
 //! One node of the database: it answers other nodes, keeps the tables that it owns in two copies,
-//! and sends each statement to where it belongs.
+//! and routes each statement to a node that has its table.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -36,7 +36,7 @@ const COPY_BYTES_PER_MS: u64 = 10_000;
 const ASK: Duration = Duration::from_secs(3);
 /// The longest pause before something is tried again.
 const PAUSE_MAX_MS: u64 = 64;
-/// The code with which a node says that it has no file of a table.
+/// The code with which a node reports that it has no file of a table.
 const NO_FILE: &str = "58P01";
 
 pub(crate) struct Database {
@@ -69,7 +69,7 @@ impl Database {
         self.manager.me().node
     }
 
-    // What this node does for others.
+    // Requests from other nodes.
 
     async fn answer_all(self: Arc<Self>) {
         let messages = self.manager.messages();
@@ -89,8 +89,8 @@ impl Database {
     async fn answer(&self, ask: Ask) -> Result<Answer, SqlError> {
         match ask {
             Ask::Look { table, statements } => {
-                // Everything acknowledged so far was prepared at all copies. That this node still
-                // has one is certain after a word with a majority.
+                // Everything acknowledged so far was prepared at all copies. A linearizable read of
+                // the catalog confirms that this node still has a copy.
                 let entry = self.catalog.read(|it| it.tables.get(&table).cloned()).await;
                 let entry = entry.map_err(SqlError::elsewhere)?;
                 let entry = entry.ok_or_else(|| no_table(&table))?;
@@ -137,7 +137,7 @@ impl Database {
 
     // The tables that this node owns.
 
-    /// Has a task for each table, and tells the others which ones this node has.
+    /// Runs a task for each table, and announces which tables this node has.
     async fn follow_catalog(self: Arc<Self>) {
         let mut tasks: BTreeMap<u64, (RoleName, JoinHandle<()>)> = BTreeMap::new();
         let mut changes = self.catalog.changes();
@@ -171,7 +171,7 @@ impl Database {
         }
     }
 
-    /// Who has a copy gets statements about the table, and the role when its holder is lost.
+    /// A node with a copy gets statements about the table, and the role when its holder is lost.
     async fn announce(&self, name: &str, table: &Table) -> Result<(), Error> {
         // The catalog still lists a node that has lost its disk.
         let has_copy = table.copies.contains(&self.me()) && self.copies.get(table.id).is_ok();
@@ -179,13 +179,13 @@ impl Database {
         self.manager.serve_tables(Some(&table.role), names).await?;
         let candidate = Candidate {
             position: u64::from(has_copy),
-            // Nobody else gets the role, once there is a copy.
+            // Once a copy exists, only nodes with a copy get the role.
             priority: u8::from(has_copy || table.copies.is_empty()),
         };
         self.manager.role(&table.role).report(candidate).await
     }
 
-    /// Takes back what was announced for a dropped table: gossip has room for few.
+    /// Withdraws the announcement for a dropped table, because gossip has limited room.
     async fn withdraw(&self, role: &RoleName) -> Result<(), Error> {
         self.manager.serve_tables(Some(role), &[]).await?;
         let key = format!("{CANDIDATE_PREFIX}{role}");
@@ -205,8 +205,8 @@ impl Database {
                     ended = self.own(&name, &table, &held) => ended?,
                     () = held.lost() => {}
                 }
-                // A node that has a copy gets it. What is still proposed under this epoch comes
-                // too late then.
+                // Release the role to a node that has a copy. Later proposals under this epoch are
+                // refused.
                 held.release().await.map_err(Failure::from)
             };
             let ended = kept.await;
@@ -220,14 +220,14 @@ impl Database {
         }
     }
 
-    /// Owns a table, and sees to it that there are two copies. Returns if this node has none.
+    /// Owns a table, and ensures that there are two copies. Returns if this node has none.
     async fn own(
         &self,
         name: &str,
         table: &Table,
         held: &HeldRole<TokioRuntime>,
     ) -> Result<(), Failure> {
-        // What earlier owners have decided is known here after this.
+        // After this read, this node knows all decisions of earlier owners.
         let find = |it: &Catalog| it.tables.get(name).filter(|it| it.id == table.id).cloned();
         let found = self.catalog.read(find).await?;
         let mut copies = found.ok_or("it was dropped")?.copies;
@@ -262,7 +262,7 @@ impl Database {
                 }
             }
             let new = new.filter(|_| next == copies);
-            // There are no writes until it is certain who has copies.
+            // There are no writes until the list of copies is certain.
             let quiet = copy.quiet().await?;
             copy.own(None);
             if let Some(new) = new {
@@ -290,8 +290,8 @@ impl Database {
         }
     }
 
-    /// Finds another node among `copies` that has lost its file; never returns if each has it.
-    /// Such a node refuses all writes, and may have restarted before anybody saw it dead.
+    /// Finds another node among `copies` that has lost its file; never returns if each has it. Such
+    /// a node refuses all writes, and may have restarted before any node declared it dead.
     async fn lost_copy(&self, table: u64, copies: &[NodeId]) -> NodeId {
         for &node in copies.iter().filter(|it| **it != self.me()) {
             while let Err(error) = self.ask(node, &Ask::Check { table }, ASK).await {
@@ -304,7 +304,7 @@ impl Database {
         std::future::pending().await
     }
 
-    /// Writes down which nodes have a table, as its owner.
+    /// Records which nodes have a table, as its owner.
     async fn place(
         &self,
         table: &Table,
@@ -337,7 +337,7 @@ impl Database {
         Ok(())
     }
 
-    // What this node's clients want.
+    // Requests from this node's clients.
 
     async fn ask(&self, node: NodeId, ask: &Ask, within: Duration) -> Result<Answer, SqlError> {
         let (ask, priority) = (encode(ask), MessagePriority::Normal);
@@ -345,7 +345,7 @@ impl Database {
         decode::<Result<Answer, SqlError>>(&answer.map_err(of_call)?)?
     }
 
-    /// Asks a node that a statement belongs to, and another one if that dies meanwhile.
+    /// Sends a statement to a node that can serve it, and to another if that node dies meanwhile.
     pub(crate) async fn route(
         &self,
         table: &str,
@@ -424,7 +424,7 @@ impl Database {
             copies.map(move |node| (node, bytes.clone()))
         };
         let operations: Vec<_> = parts.iter().flat_map(to_copies).collect();
-        // After an error it may be done: the next try finds out, by its id.
+        // After an error it may have committed: the next attempt detects that by its id.
         match self.manager.transact(operations).await.map_err(of_call)? {
             TransactionOutcome::Committed => Ok(()),
             TransactionOutcome::Aborted {
@@ -446,10 +446,10 @@ impl Database {
                 return Err(SqlError::unsupported("use the simple protocol for this"));
             }
             Some(it) if is_about_rows(it) || matches!(it, Parsed::Explain { .. }) => {}
-            // The others return none.
+            // Other statements return no columns.
             Some(_) | None => return Ok(Description::default()),
         }
-        // As it will run.
+        // Describe the statement in the form in which it will run.
         let sql = &statement.map(|it| it.to_string()).unwrap_or_default();
         let table = self.table_of(sql)?;
         let mut all = Vec::new();
@@ -489,13 +489,13 @@ impl Database {
 type Column = (String, Option<String>);
 pub(crate) type Description = (Vec<Option<String>>, Vec<Column>);
 
-/// What is declared for the column that a parameter stands beside: the last one named before it, or
-/// the one that it is inserted into.
+/// The declared type of each parameter's column: the last column named before it, or the one that
+/// it is inserted into.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has hundreds")]
 fn parameter_types(sql: &str, columns: &[Column], count: usize) -> Vec<Option<String>> {
     let limit = (String::new(), Some("INT".to_owned()));
     let (mut named, mut types) = (Vec::new(), vec![None; count]);
-    // The table may be called like a column.
+    // The table may have the same name as a column.
     let rest = sql.strip_prefix("INSERT INTO ").unwrap_or_default();
     let sql = rest.split_once(' ').map_or(sql, |(_, rest)| rest);
     // Where the parser is in the rows of VALUES.
@@ -565,7 +565,7 @@ fn of_call(error: Error) -> SqlError {
     }
 }
 
-/// A number that nobody can foresee.
+/// An unpredictable number.
 fn random() -> u64 {
     RandomState::new().hash_one(0)
 }

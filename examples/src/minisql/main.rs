@@ -1,5 +1,5 @@
 //! A sharded SQL database of five nodes, highly available: each table lives on two of them, in
-//! SQLite, and `psql` can connect to any. `docs/minisql.md` guides through the code.
+//! SQLite, and `psql` can connect to any. `docs/minisql.md` explains the code.
 //!
 //! ```sh
 //! cargo run -p quorate-examples --features minisql --bin minisql -- up
@@ -38,7 +38,7 @@ enum Command {
     Node(Node),
     /// Run five nodes on this machine, until Ctrl-C.
     Up {
-        /// Where their certificates and tables are; made if it is missing.
+        /// The directory for their certificates and tables; created if it is missing.
         #[arg(long, default_value = "minisql-data")]
         home: PathBuf,
         /// Clients connect to this port and the four after it.
@@ -55,13 +55,13 @@ struct Node {
     /// The directory with its certificate, its `quorate.toml` and its data.
     #[arg(long)]
     home: PathBuf,
-    /// Where the other nodes reach it.
+    /// The address for other nodes.
     #[arg(long)]
     listen: SocketAddr,
-    /// Where clients reach it.
+    /// The address for SQL clients.
     #[arg(long)]
     sql: SocketAddr,
-    /// Where some of the nodes listen.
+    /// The addresses of some other nodes.
     #[arg(long, value_delimiter = ',')]
     join: Vec<SocketAddr>,
     /// Do not print the log of the library.
@@ -78,7 +78,7 @@ async fn run(node: Node) -> Result<(), Failure> {
     let Holder::Node(me) = Identity::load(&node.home)?.subject().holder else {
         return Err("this is no certificate of a node".into());
     };
-    // What is prepared here is locked before anybody can ask for it.
+    // Prepared transactions lock their tables before the node accepts requests.
     let copies = Copies::open(me, &node.home.join("tables"))?;
     let manager = ClusterNetworkManager::builder(node.listen)
         .home(node.home)

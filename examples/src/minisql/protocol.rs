@@ -1,4 +1,4 @@
-//! What the hosts of the nodes send each other: statements, answers, and parts of transactions.
+//! The messages between the nodes' hosts: statements, answers, and parts of transactions.
 
 use std::fmt;
 
@@ -27,20 +27,20 @@ pub(crate) struct Statement {
     pub(crate) parameters: Vec<Value>,
 }
 
-/// What a statement returns.
+/// The result of a statement.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Answer {
-    /// Their names and declared types; a computed column has none.
+    /// The columns' names and declared types; a computed column has none.
     pub(crate) columns: Vec<(String, Option<String>)>,
     pub(crate) rows: Vec<Vec<Value>>,
     /// How many rows it has changed.
     pub(crate) changed: u64,
 }
 
-/// What one node asks of another. The reply is a `Result<Answer, SqlError>`.
+/// A request from one node to another. The reply is a `Result<Answer, SqlError>`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Ask {
-    /// What does the last of these statements return? Nothing is changed.
+    /// Return the result of the last of these statements, and change nothing.
     Look {
         table: String,
         statements: Vec<Statement>,
@@ -51,7 +51,7 @@ pub(crate) enum Ask {
     Check { table: u64 },
 }
 
-/// What a transaction does with one table. Each node that has a copy gets it.
+/// The part of a transaction that concerns one table. Each node that has a copy gets it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Part {
     pub(crate) table: u64,
@@ -59,13 +59,13 @@ pub(crate) struct Part {
     pub(crate) copies: Vec<NodeId>,
     pub(crate) owner: NodeId,
     pub(crate) epoch: Epoch,
-    /// Equal when the transaction is tried again: it takes effect once.
+    /// The same in each retry of the transaction, so that it takes effect once.
     pub(crate) id: i64,
     pub(crate) steps: Vec<Step>,
 }
 
-/// A statement, and what the client has seen of it. If it would see something else at the end,
-/// somebody has changed the table in between.
+/// A statement, and the result that the client saw. If the result differs at commit, another
+/// transaction has changed the table in between.
 pub(crate) type Step = (Statement, Answer);
 
 /// An error, as clients of PostgreSQL know it.
@@ -104,7 +104,7 @@ impl SqlError {
         [LOCKED, ELSEWHERE].contains(&self.code.as_str())
     }
 
-    /// Reads what `Display` has written.
+    /// Parses the output of `Display`.
     pub(crate) fn parse(text: &str) -> SqlError {
         match text.split_once(' ') {
             Some((code, message)) if code.len() == 5 => SqlError::new(code, message),
@@ -177,10 +177,10 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     bytes.unwrap_or_else(|_| unreachable!("the types of this file have an encoding"))
 }
 
-/// Reads what [`encode`] has written.
+/// Decodes the output of [`encode`].
 ///
 /// # Errors
-/// [`SqlError`] when it was something else.
+/// [`SqlError`] when the bytes do not decode.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, SqlError> {
     let limited = bincode::config::standard().with_limit::<{ 64 << 20 }>();
     let decoded = bincode::serde::decode_from_slice(bytes, limited);

@@ -1,4 +1,5 @@
-//! The session of one client: its transaction, and what survives the node it is connected to.
+//! The session of one client: its transaction, and the state that survives the node it is connected
+//! to.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -41,7 +42,7 @@ pub(crate) struct Session {
     transaction: Option<Transaction>,
 }
 
-/// What another node goes on with when this one dies.
+/// The state that another node resumes when this one dies.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct State {
     settings: BTreeMap<String, String>,
@@ -59,7 +60,7 @@ struct Transaction {
     has_failed: bool,
 }
 
-/// What a statement did.
+/// The outcome of a statement.
 pub(crate) enum Done {
     Rows(Answer),
     /// The command, and how many rows it has changed if it changes rows.
@@ -242,15 +243,15 @@ impl Session {
         self.transaction.is_some()
     }
 
-    /// The client was told of an error.
+    /// Records that the client received an error.
     pub(crate) fn fail(&mut self) {
         if let Some(transaction) = &mut self.transaction {
             transaction.has_failed = true;
         }
     }
 
-    /// Does what the statements of a text say: all or none of those between two ends of
-    /// transactions, unless the text creates or drops tables.
+    /// Executes the statements of a text. Those between two transaction boundaries are atomic,
+    /// unless the text creates or drops tables.
     pub(crate) async fn execute_all(
         &mut self,
         sql: &str,
@@ -258,7 +259,7 @@ impl Session {
     ) -> Result<Vec<Done>, SqlError> {
         let is_catalog = sql.starts_with("SELECT") && sql.contains("FROM pg_catalog.");
         if is_catalog && sql.ends_with("LIMIT 1000") {
-            // psql asks that at each Tab, and there is no such catalog.
+            // psql sends this query for tab completion, and there is no such catalog.
             return Ok(vec![Done::Rows(Answer::default())]);
         }
         let statements = parse(sql)?;
@@ -281,7 +282,7 @@ impl Session {
         Ok(all)
     }
 
-    /// Does what a statement says.
+    /// Executes one statement.
     async fn execute(&mut self, parsed: Parsed, parameters: Vec<Value>) -> Result<Done, SqlError> {
         let ends = matches!(parsed, Parsed::Commit { .. } | Parsed::Rollback { .. });
         if self.transaction.as_ref().is_some_and(|it| it.has_failed) && !ends {
@@ -372,7 +373,7 @@ impl Session {
                 }
                 self.save("SET").await
             }
-            // Drivers and their pools say these by themselves.
+            // Drivers and their pools send these by themselves.
             Parsed::Set(Set::SetTransaction { .. } | Set::SetTimeZone { .. }) => command("SET"),
             Parsed::Query(it) if it.to_string() == "SELECT pg_advisory_unlock_all()" => {
                 command("SELECT")
@@ -432,7 +433,7 @@ impl Session {
     fn until(&self) -> Instant {
         let timeout = self.state.settings.get("statement_timeout");
         let timeout = timeout.and_then(|it| it.trim_end_matches("ms").trim().parse().ok());
-        // No limit, as PostgreSQL means 0, is the default here.
+        // In PostgreSQL 0 means no limit; here it selects the default.
         let timeout = timeout.filter(|it| *it > 0);
         Instant::now() + Duration::from_millis(timeout.unwrap_or(30_000).clamp(1, 60_000))
     }
@@ -499,7 +500,7 @@ impl Session {
         changed.map_err(|error| SqlError::new("08007", error))?
     }
 
-    /// The next rows of a cursor. Its place is saved before the client gets them.
+    /// The next rows of a cursor. Its position is saved before the client gets them.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all others go elsewhere")]
     async fn fetch(&mut self, name: &str, direction: FetchDirection) -> Result<Done, SqlError> {
         let limit = match direction {
@@ -525,7 +526,7 @@ impl Session {
         Ok(done)
     }
 
-    // What survives the node.
+    // The state that survives the node.
 
     async fn saved(&mut self) -> Result<&mut quorate_tokio::Session, SqlError> {
         if self.saved.is_none() {
@@ -536,7 +537,7 @@ impl Session {
         saved.ok_or_else(|| unreachable!("it was just opened"))
     }
 
-    /// Two nodes have the new state when this returns, and only then the client hears of it.
+    /// Two nodes have the new state when this returns, and only then does the client get its reply.
     async fn save(&mut self, command: &str) -> Result<Done, SqlError> {
         if self.saved.is_none() && self.state == State::default() {
             return Ok(Done::Command(command.to_owned(), None));
@@ -553,7 +554,7 @@ impl Session {
         Ok(Done::Command(command.to_owned(), None))
     }
 
-    /// Goes on with a session that another node had, or this one.
+    /// Resumes a session from another node, or from this one.
     async fn resume(&mut self, id: &str) -> Result<(), SqlError> {
         let id = id.parse().map_err(|error| SqlError::new("22023", error))?;
         let sessions = self.database.manager.sessions();
@@ -568,7 +569,7 @@ impl Session {
     async fn show(&mut self, name: &str) -> Result<Done, SqlError> {
         let value = match name.to_lowercase().as_str() {
             "session_id" => Some(self.saved().await?.id().to_string()),
-            // Drivers look for a node that takes writes, and each does.
+            // Drivers look for a node that accepts writes, and every node does.
             "transaction_read_only" => Some("off".to_owned()),
             "transaction isolation level" | "transaction_isolation" => Some("serializable".into()),
             name => self.state.settings.get(name).cloned(),
@@ -582,7 +583,7 @@ impl Session {
     }
 }
 
-/// The name of what `SHOW` shows.
+/// The name of the variable in a `SHOW`.
 pub(crate) fn name_of(variable: &[Ident]) -> String {
     let words: Vec<&str> = variable.iter().map(|word| word.value.as_str()).collect();
     words.join(" ")

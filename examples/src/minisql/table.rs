@@ -1,5 +1,5 @@
-//! One copy of a table: a SQLite file that also knows the epochs of its owners, what is prepared,
-//! and which requests are done.
+//! One copy of a table: a SQLite file that also stores the epochs of its owners, the prepared
+//! transaction, and the ids of completed requests.
 //!
 //! Copies are equal because each runs the same statements in the same order. So a transaction locks
 //! the table at every copy, from before its vote until it has ended there.
@@ -31,7 +31,7 @@ const VALUE_BYTES_MAX: i32 = 1 << 20;
 /// How long statements may run before they are decided. It is less than `database::ASK`, after
 /// which the other copy would be asked the same.
 const RUN_MAX: Duration = Duration::from_secs(2);
-/// Transactions that a table remembers. One is tried again for a minute at most.
+/// Transactions that a table remembers. A transaction is retried for a minute at most.
 const DONE_MAX: u32 = 10_000;
 
 /// Older than every transaction: it waits for all of them, and none waits for it.
@@ -62,7 +62,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Table {
-    /// Opens a copy, or begins an empty one. What was prepared has it locked.
+    /// Opens a copy, or creates an empty one. A prepared transaction keeps it locked.
     pub(crate) fn open(file: &Path) -> Result<Table, SqlError> {
         let database = restricted(Connection::open(file)?)?;
         // On macOS, a plain `fsync` leaves the data in the cache of the disk.
@@ -73,7 +73,7 @@ impl Table {
              CREATE TABLE IF NOT EXISTS minisql_prepared (id TEXT PRIMARY KEY, part BLOB NOT NULL);
              CREATE TABLE IF NOT EXISTS minisql_done (id INTEGER UNIQUE);",
         )?;
-        // A name in quotes is no text, if there is no such column.
+        // Do not treat a quoted name as a string when there is no such column.
         database.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
         let find = "SELECT id FROM minisql_prepared";
         let prepared = database.query_row(find, [], |row| row.get::<_, String>(0));
@@ -85,20 +85,20 @@ impl Table {
         })
     }
 
-    /// Creates the table, in place of what an owner has left that died before it was done.
+    /// Creates the table, replacing any remains from an owner that died while creating it.
     pub(crate) fn create(&self, name: &str, sql: &str) -> Result<(), SqlError> {
         let create = format!("DROP TABLE IF EXISTS \"{name}\"; {sql}");
         self.atomically(|database| Ok(database.execute_batch(&create)?))
     }
 
-    /// Whether a transaction took effect here, by the number that its tries share.
+    /// Whether a transaction took effect here, by the id that its attempts share.
     pub(crate) fn has_done(&self, id: i64) -> Result<bool, SqlError> {
         let database = lock(&self.database);
         let find = "SELECT 1 FROM minisql_done WHERE id = ?1";
         Ok(database.prepare(find)?.exists([id])?)
     }
 
-    /// What is prepared here and not ended.
+    /// The transaction that is prepared here and not finished.
     pub(crate) fn prepared(&self) -> Result<Option<Part>, SqlError> {
         let find = "SELECT part FROM minisql_prepared";
         let part = lock(&self.database).query_row(find, [], |row| row.get::<_, Vec<u8>>(0));
@@ -110,7 +110,7 @@ impl Table {
     }
 
     /// Locks the table for a transaction. An older transaction waits for a younger one, and a
-    /// younger one fails: so none ever waits in a circle, over all tables and nodes (wait-die).
+    /// younger one fails: so no deadlock can form, across all tables and nodes (wait-die).
     pub(crate) async fn lock(&self, by: TransactionId) -> Result<(), SqlError> {
         let mut changes = self.holder.subscribe();
         loop {
@@ -143,7 +143,7 @@ impl Table {
         Ok(Quiet(self))
     }
 
-    /// Waits for the transaction that is under way, if one is. Whatever was acknowledged before the
+    /// Waits for the transaction that is under way, if one is. Every write acknowledged before the
     /// call is then in this copy, since it was prepared here.
     pub(crate) async fn settled(&self) {
         let mut holder = self.holder.subscribe();
@@ -153,17 +153,17 @@ impl Table {
         }
     }
 
-    /// This node owns the table now, or with `None` no longer.
+    /// Records that this node owns the table, or with `None` that it no longer does.
     pub(crate) fn own(&self, owned: Option<(Epoch, Vec<NodeId>)>) {
         *lock(&self.owned) = owned;
     }
 
-    /// From now on this copy takes nothing from owners before `epoch`.
+    /// From now on this copy accepts nothing from owners before `epoch`.
     pub(crate) fn fence(&self, epoch: Epoch) -> Result<(), SqlError> {
         self.atomically(|database| see(database, epoch))
     }
 
-    /// What the last of some statements returns. All is undone.
+    /// Returns the result of the last statement, and rolls all of them back.
     pub(crate) fn look(&self, statements: &[Statement]) -> Result<Answer, SqlError> {
         let work = |database: &Connection| {
             let transaction = database.unchecked_transaction()?;
@@ -174,15 +174,15 @@ impl Table {
         block_in_place(|| limited(&mut lock(&self.database), work))
     }
 
-    /// Tries a transaction out, and writes down what it is to do. Returns whether there is anything
-    /// to do: not if it was done already, by an earlier try.
+    /// Runs a transaction on trial, and stores its statements. Returns false if an earlier attempt
+    /// has committed it already.
     pub(crate) fn prepare(
         &self,
         me: NodeId,
         transaction: TransactionId,
         part: &Part,
     ) -> Result<bool, SqlError> {
-        // Only the owner knows for certain who has copies, and they all must take part.
+        // Only the owner knows for certain which nodes have copies, and they all must take part.
         let owned = Some((part.epoch, part.copies.clone()));
         if part.owner == me && *lock(&self.owned) != owned {
             let why = "the table has another owner or other copies now";
@@ -207,8 +207,8 @@ impl Table {
         block_in_place(|| limited(&mut lock(&self.database), |it| commit(it, work)))
     }
 
-    /// Ends a transaction that has the table locked. Its statements give what they gave on trial,
-    /// because nothing else was changed since.
+    /// Ends a transaction that has the table locked. Its statements give the same results as on
+    /// trial, because nothing else was changed since.
     pub(crate) fn finish(&self, transaction: TransactionId, commits: bool) -> Result<(), SqlError> {
         self.atomically(|database| {
             let take = "DELETE FROM minisql_prepared WHERE id = ?1 RETURNING part";
@@ -227,7 +227,7 @@ impl Table {
         Ok(())
     }
 
-    /// A whole file with what this copy holds. The caller keeps the table quiet.
+    /// The contents of this copy as a database file. The caller keeps the table quiet.
     ///
     /// Only SQLite may open the file in use: closing any descriptor of it ends all of this
     /// process's locks on it, and the next program that reads it would delete its log.
@@ -244,7 +244,7 @@ impl Table {
         })
     }
 
-    /// Takes over what the file of another copy holds, which was quiet.
+    /// Restores from the file of another copy, taken while that copy was quiet.
     pub(crate) fn restore(&self, from: &Path) -> Result<(), SqlError> {
         block_in_place(|| {
             let source = Connection::open(from)?;
@@ -274,7 +274,8 @@ fn commit<T>(
     Ok(done)
 }
 
-/// Interrupts `work` after [`RUN_MAX`]. Never for what is decided: each copy must complete that.
+/// Interrupts `work` after [`RUN_MAX`]. Not for committed transactions: each copy must complete
+/// those.
 fn limited<T>(
     database: &mut Connection,
     work: impl FnOnce(&Connection) -> Result<T, SqlError>,

@@ -176,10 +176,10 @@ fn integer<T: Into<i64>>(value: T) -> Value {
     Value::Integer(value.into())
 }
 
-/// The values that the client has given for `$1`, `$2` and so on. Where it does not say their
-/// types, `described` does.
+/// The values that the client has given for `$1`, `$2` and so on. Types that the client omits come
+/// from `described`.
 fn values(portal: &Portal<String>, described: &[Type]) -> PgWireResult<Vec<Value>> {
-    // `Portal::parameter` would make one quote of two.
+    // `Portal::parameter` would collapse two quotes into one.
     let text = |index: usize| {
         let text = portal.parameters[index].as_deref().map(str::from_utf8);
         let text = text
@@ -226,7 +226,7 @@ fn respond(done: Done, format: &Format) -> PgWireResult<Response> {
         Done::Command(name, None) => Response::Execution(Tag::new(&name)),
         Done::Command(name, Some(changed)) => {
             let tag = Tag::new(&name).with_rows(usize::try_from(changed).unwrap_or(usize::MAX));
-            // Once it was the id of the row.
+            // The tag of an `INSERT` has an OID field, which used to hold the id of the row.
             let is_insert = name == "INSERT";
             Response::Execution(if is_insert { tag.with_oid(0) } else { tag })
         }

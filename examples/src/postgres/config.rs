@@ -15,17 +15,17 @@ use crate::Failure;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Config {
-    /// Where the nodes speak with each other.
+    /// The address for traffic between the nodes.
     pub(crate) cluster: SocketAddr,
     /// Other nodes, of which one must run when this one starts for the first time.
     pub(crate) seeds: Vec<SocketAddr>,
-    /// Where PostgreSQL listens, and the other nodes and clients reach it.
+    /// The address of PostgreSQL, for other nodes and for clients.
     pub(crate) listen: SocketAddr,
-    /// Where the health checks are answered.
+    /// The address for health checks.
     pub(crate) http: Option<SocketAddr>,
     /// The data directory.
     pub(crate) data: PathBuf,
-    /// Where the programs of PostgreSQL are.
+    /// The directory of the PostgreSQL binaries.
     #[serde(default = "programs")]
     pub(crate) programs: PathBuf,
     #[serde(default)]
@@ -39,7 +39,7 @@ pub(crate) struct Config {
     pub(crate) lease: Duration,
     #[serde(default)]
     pub(crate) tags: Tags,
-    /// A program that is told of each change: `on_role_change primary CLUSTER`, or `on_stop …`.
+    /// A program that is called at each change: `on_role_change primary CLUSTER`, or `on_stop …`.
     pub(crate) callback: Option<PathBuf>,
     /// Lines for `pg_hba.conf`.
     #[serde(default)]
@@ -49,7 +49,7 @@ pub(crate) struct Config {
     pub(crate) parameters: BTreeMap<String, String>,
 }
 
-/// Texts, numbers and truth values, as PostgreSQL reads them.
+/// Strings, numbers and booleans, as PostgreSQL reads them.
 fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
     let mut values = Vec::from_iter(toml::Table::deserialize(from)?);
     let mut texts = BTreeMap::new();
@@ -84,7 +84,7 @@ pub(crate) enum Synchronous {
     Off,
 }
 
-/// What a node is not used for.
+/// Tags that restrict how a node is used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Tags {
@@ -92,12 +92,12 @@ pub(crate) struct Tags {
     pub(crate) nofailover: bool,
     /// Of equally advanced nodes, the one with the highest priority becomes the primary.
     pub(crate) failover_priority: Option<u8>,
-    /// `/replica` says no.
+    /// The check `/replica` fails.
     pub(crate) noloadbalance: bool,
 }
 
 impl Tags {
-    /// 0: never.
+    /// The failover priority; 0 if the node must never be promoted.
     pub(crate) fn priority(self) -> u8 {
         if self.nofailover {
             0

@@ -1,4 +1,4 @@
-//! What the nodes have decided together. It is the same on all of them, in the log of the cluster.
+//! The nodes' shared decisions. They are replicated through the log of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Decisions {
-    /// Who was promoted last, and under which epoch. It has every row that was acknowledged.
+    /// The node that was promoted last, and its epoch. It has every row that was acknowledged.
     pub(crate) primary: Option<(NodeId, Epoch)>,
-    /// One of these standbys has each row that was acknowledged; nobody knows which. A new primary
-    /// has at least as much as every one of them. With none, only the last primary has it all.
+    /// One of these standbys has each row that was acknowledged, but it is unknown which. A new
+    /// primary has at least as much as every one of them. With none, only the last primary has it
+    /// all.
     pub(crate) synchronous: BTreeSet<NodeId>,
     /// The latest checkpoint that the last primary has reported. Data without it is not the data
     /// that this node had.
@@ -21,9 +22,9 @@ pub(crate) struct Decisions {
     pub(crate) system: Option<u64>,
     /// How far each standby had replayed when the last primary last reported it, in bytes.
     pub(crate) replayed: BTreeMap<NodeId, u64>,
-    /// What operators want of nodes.
+    /// The operators' pending orders, by node.
     pub(crate) orders: BTreeMap<NodeId, Order>,
-    /// The entry that began a pause of the placement of roles, and when that is over.
+    /// The entry that began a pause of the placement of roles, and when the pause ends.
     pub(crate) pause: Option<(LogIndex, SystemTime)>,
 }
 
@@ -41,7 +42,7 @@ impl Decisions {
 pub(crate) struct Checkpoint {
     /// The system identifier, which `initdb` chooses and every copy keeps.
     pub(crate) system: u64,
-    /// Its place in the write-ahead log, in bytes.
+    /// Its position in the write-ahead log, in bytes.
     pub(crate) position: u64,
 }
 
@@ -52,14 +53,14 @@ impl Checkpoint {
     }
 }
 
-/// What an operator wants of a node.
+/// An operator's order to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Order {
     /// The primary hands over to this node, or to the best one.
     SwitchOver(Option<NodeId>),
-    /// A standby copies everything anew.
+    /// A standby takes a fresh copy of the database.
     Reinitialise,
-    /// PostgreSQL starts anew.
+    /// PostgreSQL restarts.
     Restart,
 }
 

@@ -1,7 +1,7 @@
 //! Health checks with the paths of Patroni, and the orders of operators.
 //!
-//! Over TCP a node only says how it is. Orders come through a socket in its home directory, which
-//! the operating system guards.
+//! Over TCP a node only reports its status. Orders arrive through a Unix socket in its home
+//! directory, which the operating system protects.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -22,7 +22,7 @@ use crate::decisions::{Decisions, Order};
 use crate::node::{Node, State, Status};
 use crate::server::POLL_INTERVAL;
 
-/// Where a node takes orders, in its home directory.
+/// The socket for orders, in the node's home directory.
 const SOCKET: &str = "postgres.sock";
 /// How long a request may take to arrive, and how long it may be.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -122,7 +122,7 @@ async fn answer(node: Arc<Node>, stream: impl AsyncRead + AsyncWrite + Unpin, ma
     let _asker_gone = stream.shutdown().await;
 }
 
-/// Whether the node is what the path names, and what it says about itself.
+/// Whether the node passes the check that the path names, and its status.
 async fn check(node: &Node, path: &str, lag_max: Option<&str>) -> (bool, Value) {
     let mut own = node.status.borrow().clone();
     let is_up = |it: &Status| matches!(it.state, State::Running | State::Streaming);
@@ -196,7 +196,7 @@ fn describe(it: &Status, primary: Option<&Status>, synchronous: &BTreeSet<NodeId
     })
 }
 
-/// `16MB` and the like.
+/// Parses a size such as `16MB`.
 fn bytes(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|it: char| !it.is_ascii_digit());
     let factor = match text[digits.len()..].to_ascii_lowercase().as_str() {

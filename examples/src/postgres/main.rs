@@ -1,7 +1,7 @@
 //! A highly available PostgreSQL: this program runs beside each one, and needs no other store.
 //!
-//! The nodes agree on who is the primary by an exclusive role. Its holder promotes its PostgreSQL,
-//! the others follow it. When the holder is lost, another node has the role within a second.
+//! The nodes choose the primary through an exclusive role. Its holder promotes its PostgreSQL, the
+//! others follow it. When the holder is lost, another node has the role within a second.
 //! `docs/postgres.md` leads from three empty machines to a cluster.
 
 #![warn(clippy::print_stderr)]
@@ -38,10 +38,10 @@ use tokio::signal::unix::{SignalKind, signal};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Keeps one PostgreSQL of a cluster, or gives a node orders.
+/// Manages one PostgreSQL of a cluster, or gives a node orders.
 #[derive(Parser)]
 struct Arguments {
-    /// Where the certificate, quorate.toml and postgres.toml are; $QUORATE_HOME if absent.
+    /// The directory of the certificate, quorate.toml and postgres.toml; $QUORATE_HOME if absent.
     #[arg(long)]
     home: Option<PathBuf>,
     #[command(subcommand)]
@@ -60,27 +60,27 @@ enum Command {
     },
     /// Makes another node the primary.
     Switchover {
-        /// Which, such as n2; the best one if absent.
+        /// The new primary, such as n2; the best one if absent.
         node: Option<String>,
     },
     /// Ends the wait for nodes that may have rows that no other has.
     Failover {
-        /// The node that becomes the primary, such as n2. What it lacks is lost.
+        /// The node that becomes the primary, such as n2. Rows that it lacks are lost.
         #[arg(long, value_name = "NODE")]
         accept_loss: String,
     },
-    /// Leaves everything as it is, for a day at most.
+    /// Pauses automatic management, for a day at most.
     Pause,
     /// Ends a pause.
     Resume,
-    /// Starts a PostgreSQL anew, so that all settings are in force.
+    /// Restarts a PostgreSQL, so that all settings take effect.
     Restart {
-        /// Which; this one if absent.
+        /// The node to restart; this one if absent.
         node: Option<String>,
     },
-    /// Has a standby copy everything anew.
+    /// Rebuilds a standby from a fresh copy of the database.
     Reinit {
-        /// Which.
+        /// The standby, such as n2.
         node: String,
     },
     /// The parent process of PostgreSQL.
@@ -107,7 +107,7 @@ fn execute(Arguments { home, command }: Arguments) -> Result<(), Failure> {
     if let Command::Watchdog { until, program } = command {
         return Ok(watchdog::run(until, &program)?);
     }
-    // PostgreSQL runs elsewhere than here.
+    // PostgreSQL runs in another working directory.
     let home = home.or_else(|| std::env::var_os(HOME_VARIABLE).map(PathBuf::from));
     let home = std::path::absolute(home.unwrap_or_else(|| HOME_DEFAULT.into()))?;
     let runtime = tokio::runtime::Runtime::new()?;

@@ -1,4 +1,4 @@
-//! What a node does while another one is the primary, and the status that all nodes publish.
+//! The standby side of a node, and the status that all nodes publish.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -28,11 +28,11 @@ use crate::{Failure, is_final};
 pub(crate) const ROLE: &str = "postgres/primary";
 /// The key under which a node publishes the status of its PostgreSQL.
 const STATUS: &str = "postgres";
-/// Without anything new, nodes check again after this long.
+/// If nothing changes, nodes check again after this long.
 const TICK: Duration = Duration::from_millis(100);
 /// Positions are published this often, and questions answered within this time.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
-/// A standby that receives nothing for this long, though there is a primary, has other data.
+/// A standby that receives nothing for this long, though there is a primary, has diverged.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// For how long queries may keep a standby from following a new primary.
 const RECOVERY_CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 const COPY_PAUSE: Duration = Duration::from_secs(5);
 /// How long a node that stops waits for its callback.
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The placement of roles goes on after a day.
+/// The placement of roles resumes after a day.
 const PAUSE_MAX: Duration = Duration::from_secs(86_400);
 /// Nodes within 16 MiB count as equally advanced: before a promotion they compare in detail.
 const STEP_BITS: u32 = 24;
@@ -60,7 +60,7 @@ pub(crate) struct Node {
     fence: AtomicU64,
     /// This node has confirmed the stop of the primary since the role last had a holder.
     has_confirmed: AtomicBool,
-    /// PostgreSQL was started as a standby, and the callback has not been told yet.
+    /// PostgreSQL was started as a standby, and the callback has not been called yet.
     pub(crate) is_new_standby: AtomicBool,
     /// The last WAL position that the last primary published, in bytes.
     pub(crate) last_position: AtomicU64,
@@ -71,7 +71,7 @@ pub(crate) struct Node {
     callback: Mutex<Option<Child>>,
     /// Until then the role does not go back to the last primary again: it may be unable to start.
     pub(crate) next_return: Mutex<Instant>,
-    /// Held while it is decided whom to follow.
+    /// Held while the node chooses which primary to follow.
     following: Mutex<()>,
     pub(crate) status: watch::Sender<Status>,
 }
@@ -80,7 +80,7 @@ pub(crate) struct Node {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) node: NodeId,
-    /// Where it listens.
+    /// The address of its PostgreSQL.
     pub(crate) server: SocketAddr,
     pub(crate) is_primary: bool,
     pub(crate) state: State,
@@ -127,7 +127,7 @@ struct Following {
     last: Option<Status>,
 }
 
-/// How much of the data a node has, when it follows nobody.
+/// How much of the data a node has, while it follows no primary.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct DataState {
     /// The timeline, and bytes of the write-ahead log; `None` without data. An old primary may have
@@ -232,8 +232,8 @@ impl Node {
         }
     }
 
-    /// The placement counts its pause anew after all nodes have restarted, so the leader ends it
-    /// at the decided time. Resuming an earlier pause does not end a later one.
+    /// The placement restarts the timer of its pause after all nodes have restarted, so the leader
+    /// ends it at the decided time. Resuming an earlier pause does not end a later one.
     async fn end_expired_pauses(self: Arc<Self>) {
         let mut ended = None;
         while let Ok(status) = self.manager.status().await {
@@ -286,7 +286,7 @@ impl Node {
         }
     }
 
-    /// Has the cluster decide something that only the holder of the role may.
+    /// Proposes a decision that only the holder of the role may make.
     pub(crate) async fn decide(&self, epoch: Epoch, decision: Decision) -> Result<(), Failure> {
         let decisions = self.decisions.clone().under(RoleName::new(ROLE)?, epoch);
         Ok(decisions.apply(decision).await?)
@@ -344,7 +344,7 @@ impl Node {
         }
     }
 
-    /// Tells holders of the role how much of the data this node has.
+    /// Reports to holders of the role how much of the data this node has.
     async fn answer(self: Arc<Self>) {
         while let Some(asked) = self.manager.messages().next().await {
             let node = self.clone();
@@ -364,8 +364,8 @@ impl Node {
         }
     }
 
-    /// Stops following the primary from before this epoch, and says how much there is. From then
-    /// on an old primary that wakes up gets no acknowledgement from here.
+    /// Stops following the primary from before this epoch, and returns how much data this node has.
+    /// From then on an old primary that wakes up gets no acknowledgement from here.
     pub(crate) async fn fenced(&self, epoch: Epoch) -> Result<DataState, Failure> {
         self.fence.fetch_max(epoch.0, Ordering::SeqCst);
         if self.is_primary.load(Ordering::SeqCst) {
@@ -421,7 +421,7 @@ impl Node {
         })
     }
 
-    /// Asks another node to follow nobody of before this epoch, and how much it has.
+    /// Asks another node to stop following primaries from before this epoch, and for its position.
     pub(crate) async fn ask(&self, node: NodeId, epoch: Epoch) -> Result<DataState, Failure> {
         let (question, urgent) = (serde_json::to_vec(&epoch)?, MessagePriority::Critical);
         let asked = self
@@ -430,7 +430,8 @@ impl Node {
         Ok(serde_json::from_slice(&asked.await?)?)
     }
 
-    /// Has PostgreSQL follow the last primary, unless a later one objects. Returns it if it is up.
+    /// Makes PostgreSQL follow the last primary, unless this node is fenced by a later epoch.
+    /// Returns the primary's status if it is up.
     pub(crate) async fn follow_primary(&self) -> Result<Option<Status>, Failure> {
         let _alone = self.following.lock().await;
         let primary = self.decided().primary;
@@ -495,7 +496,7 @@ impl Node {
         }
         let server = self.server.inspect().await?;
         if self.is_new_standby.load(Ordering::SeqCst) {
-            // Those of a primary that has become a standby would hold back its log.
+            // The replication slots of a former primary would retain its WAL.
             self.server.keep_slots(&BTreeSet::new()).await?;
             self.report_role("replica").await;
         }
@@ -551,7 +552,7 @@ impl Node {
     }
 
     /// Lets the role move at once when all of the primary has stopped: its machine refuses
-    /// connections to both programs. Should that deceive, for example because of a firewall, the
+    /// connections to both programs. If that is misleading, for example because of a firewall, the
     /// old primary still gets no acknowledgement of a synchronous standby.
     async fn confirm_if_stopped(&self, primary: &Status) -> Result<(), Failure> {
         let state = self.role.state().unwrap_or_default();
@@ -595,7 +596,7 @@ impl Node {
         }
     }
 
-    /// Starts a standby that does not run, after making its data fit.
+    /// Starts a standby that does not run or has diverged, after a rewind or copy if it needs one.
     async fn bring_up(
         &self,
         decided: &Decisions,
@@ -729,7 +730,7 @@ impl Node {
         }
     }
 
-    /// Does what an operator wants of this standby.
+    /// Executes an operator's order on this standby.
     async fn run_order(
         &self,
         decided: &Decisions,
@@ -751,12 +752,12 @@ impl Node {
         Ok(self.decisions.apply(Decision::Done(self.me)).await?)
     }
 
-    /// What is done now and then.
+    /// Runs the periodic maintenance.
     pub(crate) async fn follow_up(&self, decided: &Decisions) -> Result<(), Failure> {
         let status = self.manager.status().await?;
         self.server.reload_certificates().await;
         self.server.keep_slots(&self.others().await?).await?;
-        // A leader that outlives the primary knows when that one's lease ends.
+        // A leader that outlives the primary knows when the primary's lease ends.
         let is_primary = decided.primary.is_some_and(|(node, _)| node == self.me);
         if is_primary && status.leader == Some(self.me) && status.has_quorum {
             let _next_time = self.manager.transfer_leadership(None).await;
@@ -820,7 +821,7 @@ impl Node {
         Ok(later.0.saturating_sub(earlier.0) > self.manager.status().await?.applied.0)
     }
 
-    /// Has this node be the primary although others, which will not return, may have more.
+    /// Makes this node the primary, although nodes that will not return may have more data.
     pub(crate) async fn accept_loss(&self, node: NodeId) -> Result<(), Failure> {
         let (last, mut epoch) = self.decided().primary.ok_or("there was no primary yet")?;
         let Some(role) = self.role.state().filter(|it| it.epoch != epoch) else {
@@ -838,7 +839,7 @@ impl Node {
         Ok(self.decisions.apply(decision).await?)
     }
 
-    /// Pauses the cluster, or ends that.
+    /// Pauses or resumes the cluster.
     pub(crate) async fn pause(&self, pauses: bool) -> Result<(), Failure> {
         // A `pause` that has failed may have paused the placement, and a recovery may have ended
         // that. So both commands replace whatever pause is in force.
@@ -852,7 +853,7 @@ impl Node {
     }
 }
 
-/// Whether a machine is there, and nothing listens at this address.
+/// Whether the machine is up, and nothing listens at this address.
 async fn refuses(address: SocketAddr) -> bool {
     let tried = timeout(REFUSAL_TIMEOUT, TcpStream::connect(address)).await;
     matches!(tried, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)

@@ -1,5 +1,5 @@
-//! What the holder of the role does: it makes sure that it has all the data, promotes its
-//! PostgreSQL, and looks after it and its standbys until the role goes to another node.
+//! The primary side of a node. The holder of the role makes sure that it has all the data, promotes
+//! its PostgreSQL, and supervises it and its standbys until the role goes to another node.
 //!
 //! With synchronous replication, a commit waits for any one of the nodes in
 //! [`Decisions::synchronous`]. Example: n1 is the primary, n2 and n3 are synchronous, and a row was
@@ -12,7 +12,7 @@
 //!   primary again. PostgreSQL waits for standbys already, and the log names them once one of them
 //!   has caught up.
 //! * PostgreSQL never waits for a standby that may be ahead of it on another timeline. It would
-//!   take that position for an acknowledgement of all commits before it.
+//!   mistake that position for an acknowledgement of all commits before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -36,13 +36,13 @@ use crate::watchdog;
 
 type Held = HeldRole<TokioRuntime>;
 
-/// How often the primary looks after its standbys.
+/// How often the primary checks its standbys.
 const TICK: Duration = Duration::from_millis(100);
 /// A standby may be away for this long before commits no longer count on it.
 const ABSENCE: Duration = Duration::from_secs(1);
 /// How long a switchover waits for the status of a standby that has just returned.
 const STATUS_DELAY: Duration = Duration::from_secs(1);
-/// How often the primary reports how far its standbys are.
+/// How often the primary reports the positions of its standbys.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A holder that cannot be promoted for this long offers the role to the last primary.
 const RETURN_AFTER: Duration = Duration::from_secs(5);
@@ -58,13 +58,13 @@ const RECOVERED: &str = "the cluster was recovered, and may have lost track of i
 /// Why a standby counts as having lost its data.
 const NOT_INTACT: &str = "has another database, or less of it than it had";
 
-/// What commits wait for.
+/// The standbys that commits wait for.
 struct Waiting {
-    /// For any of these, in PostgreSQL.
+    /// In PostgreSQL: a commit waits for any one of these.
     synchronous: BTreeSet<NodeId>,
     /// In the log: one of these has each acknowledged row.
     logged: BTreeSet<NodeId>,
-    /// Ends once PostgreSQL waits at all, for certain.
+    /// Completes once it is certain that commits wait for a standby.
     in_force: Option<JoinHandle<()>>,
     /// The log names the standbys once one has this position. Later commits have waited for them.
     catch_up_to: Option<u64>,
@@ -77,13 +77,13 @@ struct Waiting {
 enum Verdict {
     /// Commits then wait for the first of these sets, and the log names the second.
     Promote(BTreeSet<NodeId>, BTreeSet<NodeId>),
-    /// This node has more.
+    /// The given node has more data.
     HandOver(NodeId),
     Wait(String),
 }
 
 impl Node {
-    /// Is the primary for as long as this node holds the role.
+    /// Acts as the primary for as long as this node holds the role.
     pub(crate) async fn lead(self: &Arc<Self>, held: Held) {
         let end = tokio::select! {
             end = self.serve(&held) => end,
@@ -102,11 +102,11 @@ impl Node {
         let state = self.role.state().unwrap_or_default();
         if held.deadline().is_none() && !self.manager.is_draining() {
             // A release would be final, and after an outage of the whole cluster this node is the
-            // best one to go on. So it releases the role only once that is revoked.
+            // best one to continue. So it releases the role only once that is revoked.
             return;
         }
         if state.holder == Some(self.manager.me()) && state.epoch == held.epoch() {
-            // It has stopped for certain, so the next one need not wait.
+            // PostgreSQL has certainly stopped, so the next holder need not wait.
             let given_back = async {
                 if let Some(next) = next {
                     match held.hand_over(next).await {
@@ -131,7 +131,8 @@ impl Node {
             *ended = ended.filter(|it| *it == state.epoch);
             return;
         }
-        // What still runs here is a standby, or was started by an operator during a pause.
+        // Any PostgreSQL that still runs here is a standby, or was started by an operator during a
+        // pause.
         if self.decided().pause.is_none()
             && (self.server.runs() || self.server.stop_unmanaged().await.is_ok())
         {
@@ -144,7 +145,7 @@ impl Node {
         }
     }
 
-    /// Tells the watchdog of each renewal of the lease.
+    /// Notifies the watchdog of each renewal of the lease.
     async fn renew(&self, held: &Held) -> Infallible {
         loop {
             if self.is_primary.load(Ordering::SeqCst)
@@ -164,7 +165,7 @@ impl Node {
         Some(clock + u64::try_from(left.as_nanos()).ok()?)
     }
 
-    /// Returns who is to get the role next, once this node has stopped.
+    /// Returns the next holder of the role, once this node has stopped.
     async fn serve(self: &Arc<Self>, held: &Held) -> Result<Option<NodeId>, Failure> {
         let (mut last_reason, mut waits_since) = (String::new(), Instant::now());
         let (synchronous, logged) = loop {
@@ -234,7 +235,7 @@ impl Node {
         self.server.prepare().await?;
         let node = self.clone();
         tokio::spawn(async move {
-            // No node rewinds or copies before it.
+            // No node rewinds or copies before this checkpoint.
             while let Err(error) = node.server.checkpoint().await {
                 log!("no checkpoint: {error}");
                 sleep(TICK).await;
@@ -247,7 +248,7 @@ impl Node {
         let waiting = Waiting {
             synchronous,
             logged,
-            // It has had names since it started as a standby.
+            // PostgreSQL has had synchronous standby names since it started as a standby.
             in_force: None,
             catch_up_to: None,
             last_seen: BTreeMap::new(),
@@ -259,7 +260,7 @@ impl Node {
         }
     }
 
-    /// Tells the cluster how far the standbys have replayed.
+    /// Reports to the cluster how far the standbys have replayed.
     async fn report_standbys(&self, epoch: Epoch) -> Infallible {
         loop {
             sleep(REPORT_INTERVAL).await;
@@ -332,7 +333,7 @@ impl Node {
             return Ok(Verdict::Wait(format!("{node} {NOT_INTACT}")));
         }
         if last.is_some() {
-            // What a node had that has lost its disk is as unknown as if it did not answer.
+            // A node that has lost its disk counts as not answering: its former data is unknown.
             answers.retain(|node, it| {
                 let is_its_own = it.is_standby || Some(*node) == last;
                 it.position.is_some() && is_its_own && !it.is_replaced(*node, &decided)
@@ -354,7 +355,8 @@ impl Node {
         let rank = |it: DataState| (it.position, !it.is_draining, it.priority);
         let best = best.max_by_key(|it| rank(answers[it]));
         let hand_over_or_wait = |why| Ok(best.map_or(Verdict::Wait(why), Verdict::HandOver));
-        // What it still gets from an old primary would be missing in what the others are asked for.
+        // Fence this node before reading its position. Otherwise it could still receive WAL from an
+        // old primary, which the comparison with the other nodes would miss.
         let own = match self.fenced(epoch).await {
             Ok(own) if own.is_replaced(self.me, &decided) => {
                 return hand_over_or_wait(format!("it {NOT_INTACT}"));
@@ -364,7 +366,7 @@ impl Node {
             }
             Ok(own) => own,
             Err(error) => {
-                // Nobody else can be the primary before it is known what this node has.
+                // No other node can be the primary until this node's position is known.
                 let has_more = decided.synchronous.is_empty() && !is_asynchronous;
                 let is_needed = has_more || decided.synchronous.contains(&self.me);
                 return Ok(match best.filter(|_| !is_needed) {
@@ -374,7 +376,7 @@ impl Node {
             }
         };
         let (verdict, lag) = if has_all {
-            // The standbys from before can still replace it, in case that it does not start.
+            // The earlier standbys can still replace it, in case it does not start.
             let synchronous = decided.synchronous.clone();
             (Verdict::Promote(synchronous.clone(), synchronous), 0)
         } else {
@@ -407,7 +409,7 @@ impl Node {
         Ok(Verdict::Promote(standbys, logged))
     }
 
-    /// How much the others have, once those needed have answered or nobody else will.
+    /// The positions of the other nodes, once the required ones have answered or no more will.
     async fn compare(
         self: &Arc<Self>,
         others: &BTreeSet<NodeId>,
@@ -435,7 +437,7 @@ impl Node {
         answers
     }
 
-    /// Keeps the primary up, and does what operators want. Returns who replaces it.
+    /// Keeps the primary up, and executes operators' orders. Returns its successor.
     async fn supervise(
         self: &Arc<Self>,
         held: &Held,
@@ -448,7 +450,7 @@ impl Node {
             if !self.server.runs() && decided.pause.is_none() {
                 // An operator may have started it during a pause.
                 self.server.stop_unmanaged().await?;
-                // A standby is there sooner than its own recovery from the crash.
+                // Promoting a standby is faster than the primary's crash recovery.
                 if !waiting.logged.is_empty()
                     && let Some(to) = self.successor(None, &waiting.logged).await
                 {
@@ -464,7 +466,7 @@ impl Node {
                 self.decisions.apply(Decision::Done(self.me)).await?;
             }
             match order {
-                // A primary is never made anew.
+                // A primary is never reinitialised.
                 None | Some(Order::Reinitialise) => {}
                 Some(Order::SwitchOver(to)) => {
                     if let Some(to) = self.await_successor(*to, &waiting.logged).await {
@@ -513,7 +515,7 @@ impl Node {
         Ok(())
     }
 
-    /// Who gets the role from this node. Logs why none does.
+    /// The node that gets the role from this one. Logs the reason if there is none.
     async fn successor(
         &self,
         wanted: Option<NodeId>,
@@ -540,7 +542,7 @@ impl Node {
         self.successor(wanted, synchronous).await
     }
 
-    /// Who can get the role from `primary`: the wanted node, or the best.
+    /// The node that can get the role from `primary`: the wanted node, or the best.
     pub(crate) async fn choose_successor(
         &self,
         primary: NodeId,
@@ -641,7 +643,7 @@ impl Node {
         }
     }
 
-    /// Tries a checkpoint: what is written now need not be written while nobody serves.
+    /// Tries a checkpoint: pages written now need not be written during the downtime.
     async fn shorten_stop(&self) {
         if let Err(error) = self.server.checkpoint().await {
             log!("no checkpoint: {error}");
@@ -665,7 +667,7 @@ impl Node {
         }
         self.server.is_retired.store(true, Ordering::SeqCst);
         self.without_dead_standbys(None, self.server.stop()).await;
-        // One that was started by hand has no watchdog, and would stay a primary.
+        // A PostgreSQL that was started by hand has no watchdog, and would stay a primary.
         if let Err(error) = self.server.stop_unmanaged().await {
             log!("{error}");
         }
@@ -787,7 +789,8 @@ impl Node {
         Ok(())
     }
 
-    /// Has commits wait for any of these. With none, those of a strict primary wait for ever.
+    /// Makes commits wait for any of these standbys. With none, the commits of a strict primary
+    /// wait for ever.
     async fn wait_for(&self, standbys: &BTreeSet<NodeId>) -> Result<(), Failure> {
         let blocks = standbys.is_empty() && self.config.synchronous == Synchronous::Strict;
         let nobody = BTreeSet::from([self.me]);
@@ -795,11 +798,11 @@ impl Node {
         self.server.set(None, names).await
     }
 
-    /// Ends once each commit waits for a standby, after there were none to wait for.
+    /// Completes once each commit waits for a standby, after there were none to wait for.
     fn until_in_force(&self) -> JoinHandle<()> {
         let server = self.server.clone();
         tokio::spawn(async move {
-            // One that starts anew has names from the beginning.
+            // A restarted PostgreSQL has standby names from the beginning.
             while server.runs()
                 && let Err(error) = server.await_names().await
             {
@@ -809,8 +812,8 @@ impl Node {
         })
     }
 
-    /// Has the cluster know which standbys have everything, one or the other. An attempt that fails
-    /// may still take effect, so this returns only when one has succeeded.
+    /// Records in the log the standbys of which at least one has every acknowledged row. An attempt
+    /// that fails may still take effect, so this returns only when one has succeeded.
     async fn log(&self, epoch: Epoch, logged: &mut BTreeSet<NodeId>, nodes: &BTreeSet<NodeId>) {
         while let Err(error) = self
             .decide(epoch, Decision::Synchronous(nodes.clone()))
@@ -830,14 +833,14 @@ fn best_successor(fit: impl Iterator<Item = (NodeId, u8, u64)>, voters: &Voters)
         .map(|(node, ..)| node)
 }
 
-/// Those that may replace a primary.
+/// The nodes that may replace a primary.
 fn standbys(answers: &BTreeMap<NodeId, DataState>) -> BTreeSet<NodeId> {
     let may_lead = |it: &DataState| it.is_standby && it.priority > 0;
     let standbys = answers.iter().filter(|(_, it)| may_lead(it));
     standbys.map(|(node, _)| *node).collect()
 }
 
-/// Compares what a node has with all answers that it needs. The node was not the last primary;
+/// Compares a node's position with all answers that it needs. The node was not the last primary;
 /// before the first one, any data counts.
 fn compare_positions(
     own: DataState,
@@ -848,7 +851,7 @@ fn compare_positions(
     let mut standbys = standbys(answers);
     // A node that has just started can get the role before its tags are known.
     let may_lead = is_first || own.priority > 0;
-    // An earlier primary may have gone on for a moment after the promotion of the next one.
+    // An earlier primary may have kept writing for a moment after the promotion of the next one.
     let own = own.position.filter(|_| is_first || own.is_standby);
     let best = answers
         .iter()

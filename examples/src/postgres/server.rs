@@ -1,4 +1,4 @@
-//! One PostgreSQL: its data directory, its processes, and a session for questions.
+//! One PostgreSQL: its data directory, its processes, and a session for queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -29,7 +29,7 @@ use crate::watchdog::kill_tree;
 const USER: &str = "quorate";
 /// Settings that change while PostgreSQL runs, included by `postgresql.conf`.
 const SETTINGS: &str = "quorate.conf";
-/// Those that only the nodes may change.
+/// Settings that only the nodes may change.
 const OWN: [&str; 4] = [
     "primary_conninfo",
     "primary_slot_name",
@@ -61,11 +61,12 @@ const BACKUP_MARKS: [&str; 4] = [
     "standby.signal",
     "recovery.signal",
 ];
-/// Who may connect, written anew at each start.
+/// The client authentication rules, rewritten at each start.
 const HBA: &str = "pg_hba.conf";
-/// How long a question to the own PostgreSQL may take.
+/// How long a query to the local PostgreSQL may take.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a primary that hands over waits for its standbys before it ends in order.
+/// How long a primary that hands over waits for its standbys before it falls back to an orderly
+/// shutdown.
 const HANDOVER: Duration = Duration::from_millis(200);
 /// The time between two checks of a condition that a task waits for.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -88,7 +89,7 @@ pub(crate) struct Server {
     has_raised_limits: AtomicBool,
     /// Its replay was paused at the last call of [`Server::needs_higher_limits`].
     was_paused: AtomicBool,
-    /// When the files of the certificate were changed, as of the last reload for their sake.
+    /// When the files of the certificate were changed, as of the last reload that they caused.
     certificates: Mutex<[Option<(i64, i64)>; 3]>,
     /// Why the last call of [`Server::can_reach`] has failed.
     connection_error: Mutex<Option<String>>,
@@ -97,17 +98,17 @@ pub(crate) struct Server {
     runs: watch::Sender<bool>,
 }
 
-/// A `psql` that waits for the next question.
+/// A `psql` that waits for the next query.
 struct Session {
     _program: Child,
     questions: ChildStdin,
     answers: Lines<BufReader<ChildStdout>>,
 }
 
-/// What a running PostgreSQL says about itself.
+/// The status that a running PostgreSQL reports.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ServerStatus {
-    /// It has read all that it has on disk, so that `position` is all that it has.
+    /// It has read all WAL on its disk, so `position` covers everything that it has.
     pub(crate) is_complete: bool,
     /// How far its write-ahead log goes, in bytes.
     pub(crate) position: u64,
@@ -118,8 +119,8 @@ pub(crate) struct ServerStatus {
     pub(crate) checkpoint: Checkpoint,
     /// The process that receives from a primary, or tries to.
     pub(crate) receiver: Option<u32>,
-    /// It was there at the last inspection already, and has received a message or lasted 3 s. One
-    /// that finds nothing ends within a few round trips.
+    /// The receiver existed at the last inspection already, and has received a message or lasted
+    /// 3 s. One that finds nothing ends within a few round trips.
     pub(crate) is_streaming: bool,
     /// Some changed settings wait for a restart.
     pub(crate) pending_restart: bool,
@@ -196,7 +197,7 @@ impl Server {
         let parent = data.ancestors().skip(1).find(|it| it.exists());
         let parent = parent.ok_or("`data` has no parent directory")?;
         let device = |path: &Path| fs::metadata(path).map(|it| it.dev());
-        // No error: a subvolume of Btrfs looks the same, and can be renamed.
+        // Not an error: a subvolume of Btrfs looks the same, and can be renamed.
         if data.exists() && device(&data)? != device(parent)? {
             log!("`data` seems to be a mount point, which no copy can replace: use a subdirectory");
         }
@@ -238,10 +239,10 @@ impl Server {
     pub(crate) async fn start(self: &Arc<Self>, until: Option<u64>) -> Result<(), Failure> {
         self.stop_unmanaged().await?;
         self.adopt()?;
-        // If PostgreSQL cannot tell its settings, its start says why.
+        // If PostgreSQL cannot report its settings, its start reports the reason.
         let mut limits = self.missing_limits().await.unwrap_or_default();
         if until.is_some() {
-            // A primary sets the limits, but must have room for what it has prepared.
+            // A primary sets the limits, but must have room for its prepared transactions.
             let prepared = fs::read_dir(self.file("pg_twophase")).is_ok_and(|it| it.count() > 0);
             let may_have_some = prepared || self.end().await.is_err();
             limits.retain(|it| may_have_some && it.starts_with("max_prepared_transactions="));
@@ -294,7 +295,7 @@ impl Server {
         is_so && pid.is_some_and(|pid| test_kill_process(pid).is_ok())
     }
 
-    /// Completes a shutdown that somebody else has begun. After SIGTERM, PostgreSQL refuses new
+    /// Completes a shutdown that another program has begun. After SIGTERM, PostgreSQL refuses new
     /// sessions and waits for the old ones. In a pause, only this node's own session is ended.
     pub(crate) async fn finish_shutdown(&self, is_paused: bool) {
         if !self.has_status("stopping") {
@@ -333,7 +334,7 @@ impl Server {
         Ok(needs)
     }
 
-    /// Has PostgreSQL load the node's certificate again if that has changed.
+    /// Makes PostgreSQL reload the node's certificate if it has changed.
     pub(crate) async fn reload_certificates(&self) {
         // PostgreSQL may refuse a file for its owner or mode, and a fix of those changes this time.
         let changed = |name| {
@@ -356,7 +357,7 @@ impl Server {
             format!("cluster_name={}", self.cluster),
             "wal_log_hints=on".into(),
             "hot_standby=on".into(),
-            // A standby is there sooner than a recovery, which would not be noticed.
+            // Promoting a standby is faster than crash recovery, which this node would not notice.
             "restart_after_crash=off".into(),
             format!("hba_file={}", in_home(HBA)),
             // Patroni writes an absolute path, which a rewind or copy takes to another node.
@@ -376,7 +377,7 @@ impl Server {
         if !ident.lines().any(|line| line == nodes) {
             write_settings(&self.file("pg_ident.conf"), &format!("{nodes}\n{ident}"))?;
         }
-        // The first rule that fits counts.
+        // The first matching rule applies.
         let nodes = format!("hostssl postgres,replication {USER} all cert map=quorate");
         let configured = self.config.hba.join("\n");
         let own = read_settings(&self.file(HBA))?;
@@ -386,7 +387,7 @@ impl Server {
         let file = self.file("postgresql.conf");
         let text = read_settings(&file)?;
         if !text.lines().any(|line| line == include) {
-            // The last line about a setting counts.
+            // The last line for a setting wins.
             write_settings(&file, &format!("{text}\n{include}\n"))?;
         }
         let file = self.file("postgresql.auto.conf");
@@ -398,7 +399,7 @@ impl Server {
         Ok(())
     }
 
-    /// Whom a standby follows, and for whom a primary waits.
+    /// Sets the primary that a standby follows, and the standbys that a primary waits for.
     pub(crate) async fn set(
         &self,
         primary: Option<SocketAddr>,
@@ -428,10 +429,10 @@ impl Server {
         Ok(())
     }
 
-    /// How libpq reaches the PostgreSQL of another node.
+    /// The libpq connection string for the PostgreSQL of another node.
     fn address_of(&self, server: Option<SocketAddr>, name: &str) -> String {
         let Some(server) = server else {
-            // It tries to connect, and fails: only then a standby knows how much it has.
+            // A standby knows its final position only after it has tried to connect, and failed.
             return "host=/nobody".into();
         };
         let in_home = |name: &str| self.home.join(name).display().to_string();
@@ -484,7 +485,7 @@ impl Server {
         have_all
     }
 
-    /// Stops one that somebody else has started, or an earlier run of this program.
+    /// Stops a PostgreSQL that another program, or an earlier run of this one, has started.
     pub(crate) async fn stop_unmanaged(&self) -> Result<(), Failure> {
         loop {
             let (mut status, mut stop) = (self.program("pg_ctl"), self.program("pg_ctl"));
@@ -517,7 +518,8 @@ impl Server {
         self.replace(&new)
     }
 
-    /// Takes new data into use. What was there stays, with the ending `old`, until the next time.
+    /// Switches to a new data directory. The previous one is kept with the suffix `old` until the
+    /// next switch.
     fn replace(&self, new: &Path) -> Result<(), Failure> {
         let (data, old) = (&self.config.data, self.beside_data("old"));
         if data.exists() {
@@ -540,7 +542,7 @@ impl Server {
         remove(&self.partial())
     }
 
-    /// Makes the data that of a standby of another server, though it was a primary. After a failure
+    /// Turns the data of a former primary into that of a standby of another server. After a failure
     /// or an interruption the data stays partial, until a copy replaces it.
     pub(crate) async fn rewind(&self, source: SocketAddr) -> Result<(), Failure> {
         fs::write(self.partial(), "")?;
@@ -552,7 +554,7 @@ impl Server {
         program.args(["--source-server", &source]);
         let stderr = succeeded(program.env("LC_ALL", "C")).await?;
         if was_primary && stderr.contains("on the same timeline") {
-            // The other was promoted before it learned of this one's promotion.
+            // The other server was promoted before it learned of this one's promotion.
             return Err("both have begun a timeline of this number".into());
         }
         if self.file("backup_label").exists() && self.has_fork(&stderr) == Some(false) {
@@ -644,8 +646,8 @@ impl Server {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// The newest timeline of which there is any write-ahead log. A standby that follows nobody
-    /// tells only the timeline of its last checkpoint.
+    /// The newest timeline of which there is any write-ahead log. A standby that follows no primary
+    /// reports only the timeline of its last checkpoint.
     pub(crate) fn newest_timeline(&self) -> io::Result<u64> {
         let files = fs::read_dir(self.file("pg_wal"))?;
         let files = files.map_while(Result::ok).map(|it| it.file_name());
@@ -722,7 +724,7 @@ impl Server {
         self.ask(end).await.map(drop)
     }
 
-    /// Makes the user by which the other nodes replicate.
+    /// Creates the user as which the other nodes replicate.
     pub(crate) async fn prepare(&self) -> Result<(), Failure> {
         let create = format!(
             "SELECT 'CREATE ROLE {USER} SUPERUSER REPLICATION LOGIN'
@@ -744,7 +746,8 @@ impl Server {
         while self.session().await?.ask(HAS_NAMES).await? != [["t"]] {
             sleep(Duration::from_secs(1)).await;
         }
-        // The first may have begun just before; it leaves little to write for the second.
+        // The first checkpoint may have begun just before; it leaves little to write for the
+        // second.
         self.checkpoint().await?;
         self.checkpoint().await
     }
@@ -760,7 +763,7 @@ impl Server {
         Ok(self.ask(sql).await?.into_iter().flatten().collect())
     }
 
-    /// The standbys that have this much on disk, and receive more.
+    /// The standbys that have flushed this position, and are still streaming.
     pub(crate) async fn standbys_at(&self, position: u64) -> Result<BTreeSet<String>, Failure> {
         let sql = format!(
             "SELECT application_name FROM pg_stat_replication
@@ -769,8 +772,8 @@ impl Server {
         Ok(self.ask(&sql).await?.into_iter().flatten().collect())
     }
 
-    /// How far each standby that receives has replayed. Unlike what it has flushed, that is the end
-    /// of a record, which it reaches again after a crash.
+    /// How far each streaming standby has replayed. Unlike what it has flushed, that is the end of
+    /// a record, which it reaches again after a crash.
     pub(crate) async fn replayed(&self) -> Result<BTreeMap<NodeId, u64>, Failure> {
         let sql = format!(
             "SELECT substr(application_name, 2), replay_lsn - '0/0' FROM pg_stat_replication
@@ -812,10 +815,10 @@ impl Server {
         self.ask(&sql).await.map(drop)
     }
 
-    /// The rows of the answer.
+    /// Runs a query and returns its rows.
     pub(crate) async fn ask(&self, sql: &str) -> Result<Vec<Vec<String>>, Failure> {
         let mut place = self.session.lock().await;
-        // It is back in its place only when the answer has been read to its end.
+        // The session is put back only when the answer has been read to its end.
         let session = place.take();
         let asked = async {
             let mut session = match session {
@@ -869,7 +872,7 @@ impl Session {
     }
 }
 
-/// Removes what would override the nodes' own settings from `postgresql.auto.conf`, which
+/// Removes the lines that would override the nodes' own settings from `postgresql.auto.conf`, which
 /// PostgreSQL reads last. `ALTER SYSTEM` and `pg_basebackup -R` write there.
 fn without_own(text: &str) -> String {
     let lines = text.split_inclusive('\n');
@@ -905,8 +908,8 @@ fn end_of(control: &str) -> Result<u64, Failure> {
     checkpoint_position(control)
 }
 
-/// That of a segment of the write-ahead log: `TTTTTTTTSSSSSSSSSSSSSSSS`. The history of a timeline
-/// may be there before anything of it.
+/// The timeline of a segment of the write-ahead log: `TTTTTTTTSSSSSSSSSSSSSSSS`. A timeline's
+/// history file may exist before any of its segments.
 fn timeline_of(file: &str) -> Option<u64> {
     let is_segment = file.len() == 24 && file.bytes().all(|it| it.is_ascii_hexdigit());
     u64::from_str_radix(file.get(..8).filter(|_| is_segment)?, 16).ok()

@@ -1,13 +1,13 @@
-//! The parent process of PostgreSQL. It kills PostgreSQL when the lease of a primary ends and
-//! nobody has told it of a renewal, for whatever reason: the node is cut off, hangs, or is gone.
+//! The parent process of PostgreSQL. It kills PostgreSQL when the lease of a primary ends and no
+//! renewal has arrived, for whatever reason: the node is cut off, hangs, or is gone.
 //!
-//! Example: n1 may be the primary until 10.0 s, and the node before it would have told of the next
-//! renewal. At 10.0 s everything that belongs to PostgreSQL gets SIGKILL. The cluster lets nobody
-//! else be the primary before 10.2 s.
+//! Example: n1 may be the primary until 10.0 s, and no renewal arrives before then. At 10.0 s
+//! everything that belongs to PostgreSQL gets SIGKILL. The cluster lets no other node be the
+//! primary before 10.2 s.
 //!
 //! Orders come as lines on the standard input: `until NANOSECONDS` (0: for ever), `reload`, `hold`
-//! (no new client can connect), `stop` and `kill`. When the input ends, the node is gone: a
-//! primary goes on until its lease ends, a standby stops. If the watchdog itself is killed, the
+//! (no new client can connect), `stop` and `kill`. When the input ends, the node is gone: a primary
+//! keeps running until its lease ends, a standby stops. If the watchdog itself is killed, the
 //! kernel has PostgreSQL stop at once.
 
 use std::io::{self, BufRead, stdin};

@@ -1,5 +1,5 @@
-//! A job that one node does at a time, such as sending invoices. When its node dies, another one
-//! goes on.
+//! A job that one node does at a time, such as sending invoices. When its node dies, another node
+//! takes over.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::nodes::{Done, Nodes};
 
-/// What was sent, by which node and under which epoch.
+/// An invoice, the node that sent it, and its epoch.
 type Sent = (u64, NodeId, Epoch);
 
 /// Every node runs this for ever, and only the one that holds the role works.

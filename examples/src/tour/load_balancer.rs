@@ -1,4 +1,4 @@
-//! Requests go to the node that has most time for them, and around a node that has stopped.
+//! Requests go to the node with the most spare capacity, and avoid a node that has stopped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::nodes::{Done, Nodes};
 
-/// What every node does with the requests that others send it. The third one is slow.
+/// Serves the requests from other nodes. The third node is slow.
 async fn serve(manager: ClusterNetworkManager) {
     let (me, messages) = (manager.me().node, manager.messages());
     while let Some(request) = messages.next().await {
@@ -20,7 +20,7 @@ async fn serve(manager: ClusterNetworkManager) {
     }
 }
 
-/// Sends requests, some at a time, and counts who has answered them.
+/// Sends requests, some at a time, and counts the answers of each node.
 async fn ask(
     manager: &ClusterNetworkManager,
 ) -> Result<BTreeMap<NodeId, u32>, quorate_tokio::Error> {

@@ -18,7 +18,7 @@ pub(crate) struct Nodes {
     homes: TempDir,
     pub(crate) all: Vec<ClusterNetworkManager>,
     restarts: UnboundedSender<NodeId>,
-    /// Nodes that a rolling restart wants to be started again.
+    /// Nodes that must be started again in a rolling restart.
     pub(crate) to_restart: UnboundedReceiver<NodeId>,
 }
 
@@ -51,7 +51,7 @@ impl Nodes {
         Ok(nodes)
     }
 
-    /// Starts a node from what its directory holds.
+    /// Starts a node from its directory.
     async fn start_one(
         &self,
         node: NodeId,
@@ -77,7 +77,8 @@ impl Nodes {
         all.filter_map(ClusterNetworkManager::local_addr).collect()
     }
 
-    /// Stops a node. The others notice at once; a killed one they miss after a second.
+    /// Stops a node. The other nodes notice at once; they would detect a killed node after a
+    /// second.
     pub(crate) async fn stop(&mut self, node: NodeId) {
         if let Some(place) = self.all.iter().position(|it| it.me().node == node) {
             self.all.remove(place).shutdown().await;

@@ -9,7 +9,8 @@ use crate::nodes::{Done, Nodes};
 
 pub(crate) async fn show(mut nodes: Nodes) -> Done {
     let restart = Restart {
-        // How long a node must be well before the next one's turn: in production, leave the 30 s.
+        // How long a node must be healthy before the next one's turn. In production, keep the
+        // default of 30 s.
         verify: Duration::from_millis(200),
         timeout: Duration::from_secs(20),
         ..Restart::default()
@@ -24,11 +25,11 @@ pub(crate) async fn show(mut nodes: Nodes) -> Done {
                 let mut others = nodes.all.iter().filter(|it| it.me().node != node);
                 let other = others.next().ok_or("no node is left")?;
                 events = other.subscribe_to_events();
-                // Two of three decide.
+                // Two of three nodes are a quorum.
                 other.role("reports").create(Placement::Voter).await?;
                 nodes.restart(node).await?;
             }
-            // The plan stands in the log, so every node can tell how it goes.
+            // The plan is in the log, so every node can report its progress.
             Some(Ok(happened)) = events.next() => {
                 if let ClusterEvent::Restart(it) = happened.event
                     && let (true, Some(end)) = (it.id == plan, it.end)

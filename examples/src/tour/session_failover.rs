@@ -1,4 +1,4 @@
-//! A client's session goes on at another node when its own one dies, and a request that the client
+//! A client's session moves to another node when its node dies, and a request that the client
 //! repeats takes effect once.
 
 use quorate_tokio::{ClusterNetworkManager, Error, SessionId, Turn};

@@ -16,7 +16,7 @@ use quorate_core::id::{ClusterId, NodeId};
 const MAGIC: &[u8; 4] = b"Qrt1";
 const HEADER: usize = 15;
 
-/// What a node says of itself.
+/// The identity and port that a node announces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Announcement {
     pub(super) node: NodeId,
@@ -37,7 +37,7 @@ impl Announcement {
         bytes
     }
 
-    /// Reads exactly one; `None` for anything else.
+    /// Decodes exactly one announcement; `None` for any other input.
     pub(super) fn decode(bytes: &[u8]) -> Option<Announcement> {
         let (magic, rest) = bytes.split_first_chunk::<4>()?;
         let (node, rest) = rest.split_first_chunk::<8>()?;

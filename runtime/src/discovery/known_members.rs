@@ -1,8 +1,8 @@
-//! The addresses of members, kept in a file beside the log: a node that starts again finds its
-//! cluster also when none of its seeds runs.
+//! The addresses of members, kept in a file beside the log: a restarted node finds its cluster even
+//! if none of its seeds is running.
 //!
-//! The file is a hint. It is replaced whole and never synced: one that is missing or damaged costs
-//! nothing but what its lines would have found.
+//! The file is a hint. It is replaced whole and never synced: if it is missing or damaged, the node
+//! loses only these addresses.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -23,13 +23,13 @@ use crate::runtime::Runtime;
 
 /// The file, in the data directory: one address on each line.
 pub(crate) const FILE: &str = "members";
-/// Addresses kept: in a larger cluster these lead to the others.
+/// The maximum number of saved addresses. In a larger cluster, these members lead to the rest.
 const ADDRESSES_MAX: usize = 64;
 const FILE_BYTES_MAX: u64 = 64 * ADDRESSES_MAX as u64;
-/// The number of this source of addresses; names have those from 1 on.
+/// The number of this source of addresses; seed names are numbered from 1.
 const SOURCE: u32 = 0;
 
-/// Tells the node the addresses that `file` holds, and keeps those of the other members there.
+/// Passes the addresses in `file` to the node, then keeps the file up to date with the members.
 pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf) {
     let mut events = context.event_bus.subscribe();
     let reading = file.clone();
@@ -45,7 +45,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
     if !kept.is_empty() && !report_addresses(&context, SOURCE, kept.clone()).await {
         return;
     }
-    // A learner may start late, and know no address that is still right. So this boot goes on
+    // A learner may start late, and know no address that is still right. So this boot keeps
     // dialling the addresses at which it has not met a member, although the file drops them.
     let mut unseen = kept.clone();
     let (mut is_over, mut rejoined) = (false, context.published.rejoined.listen());
@@ -92,7 +92,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             known.clear();
             unseen.clear();
         } else if !view.status.voters.iter().all(is_known) {
-            // After a full stop, parts may have started that do not reach each other.
+            // After a full cluster stop, groups of nodes may start without reaching each other.
             known.extend(
                 kept.iter()
                     .filter(|it| !known.contains(it))
@@ -109,7 +109,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         let written = written.await.flatten();
         has_write_failed = written.is_err();
         if let Err(error) = written {
-            tracing::warn!(%error, "the addresses of the members could not be kept");
+            tracing::warn!(%error, "cannot save the addresses of the members");
         }
         let seeds = [known.as_slice(), &unseen].concat();
         is_over = is_over || !report_addresses(&context, SOURCE, seeds).await;
@@ -135,7 +135,7 @@ fn changes_addresses(next: &Result<TimestampedEvent, Lagged>) -> bool {
     })
 }
 
-/// Replaces the file, so that a crash leaves one or the other.
+/// Replaces the file, so that a crash leaves the old or the new one.
 fn replace(file: &Path, text: &str) -> io::Result<()> {
     // A node with a custom disk has no directory yet.
     file.parent().map_or(Ok(()), private::create_directory)?;

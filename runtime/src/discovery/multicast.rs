@@ -1,8 +1,8 @@
 //! Announcing this node on the LAN, and dialling announced nodes that are not members.
 //!
 //! * I1: an announcement leads to nothing but a dial of the host that sent it, with mutual TLS.
-//! * I2: one announcement leads to at most one dial of a cluster: its live member with the lowest
-//!   id dials, and not again before the next announcement. A node that knows no other member is its
+//! * I2: a cluster dials at most once per announcement: only its live member with the lowest id
+//!   dials, and not again before the next announcement. A node that knows no other member is its
 //!   own cluster.
 //! * I3: a flood of forged announcements costs at most [`DIALS_MAX`] refused dials per announcement
 //!   interval.
@@ -24,7 +24,7 @@ use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 use crate::yielding::yield_now;
 
-/// Dials per announcement interval, and those to one host.
+/// The maximum dials per announcement interval, in total and to one host.
 const DIALS_MAX: usize = 16;
 const DIALS_PER_HOST_MAX: usize = 4;
 /// Longer than any announcement.
@@ -100,7 +100,7 @@ async fn serve<S: Runtime>(
             Woken::Datagram(received)
         };
         let is_due = async {
-            // Even a sleep that is over yields once, and a full socket would then always win.
+            // Even an expired sleep yields once, and a full socket would then always win.
             if context.runtime.now() < due {
                 context.runtime.sleep_until(due).await;
             }
@@ -149,8 +149,8 @@ fn is_ours_to_dial<S: Runtime>(context: &NodeContext<S>, node: NodeId) -> bool {
     is_first && context.directory.connected(node).is_none()
 }
 
-/// Whether the socket is in the group on the interface that `settings` select now. It joined on the
-/// one that it found when it was opened, which may have been replaced or have lost the route since.
+/// Whether the socket is in the group on the interface that `settings` select now. It joined when
+/// it was opened, and that interface may since have been replaced or lost its route.
 fn is_in_group(socket: &UdpSocket, settings: &Multicast) -> bool {
     let IpAddr::V4(group) = settings.group.ip() else {
         return false;

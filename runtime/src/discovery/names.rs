@@ -60,7 +60,7 @@ impl<S: Runtime> Lookup<S> {
                     }
                 }
                 Some(Err(error)) => {
-                    // What was found before stays: a name server may fail where members do not.
+                    // Keep the earlier addresses: the name server may fail while members run.
                     if failures == 0 {
                         self.announce(&error);
                     }

@@ -81,7 +81,7 @@ impl Discovery {
                 problems.push(Problem {
                     key: "discovery.multicast.group",
                     what: format!(
-                        "{} is no IPv4 multicast address with a port, such as 239.255.81.84:7946",
+                        "{} is not an IPv4 multicast address and port, such as 239.255.81.84:7946",
                         multicast.group
                     ),
                 });
@@ -124,7 +124,7 @@ impl fmt::Display for SeedName {
 
 /// The text is not a valid `host:port` seed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no seed: write a host and a port, like \"db-0.example.org:7000\"")]
+#[error("{text:?} is not a seed: write a host and a port, like \"db-0.example.org:7000\"")]
 pub struct SeedNameError {
     text: String,
 }
@@ -159,7 +159,7 @@ impl<'de> Deserialize<'de> for SeedName {
     }
 }
 
-/// What turns a host and a port into addresses. It may block.
+/// A function that resolves a host and a port to addresses. It may block.
 pub(crate) type Resolver = Arc<dyn Fn(&str, u16) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
 /// The operating system's resolver.

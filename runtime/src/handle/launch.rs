@@ -149,7 +149,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         })
     }
 
-    /// A listener and where it listens, if there is an address for it.
+    /// Binds `address` if there is one, and returns the listener and its local address.
     async fn listen_if(
         &self,
         address: Option<SocketAddr>,
@@ -179,7 +179,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let (finished_token, finished) = async_channel::bounded::<Infallible>(1);
         let (started, has_started) = async_channel::bounded(1);
         let known = setup.known_members;
-        // Bounded by what the core lets wait for the disk.
+        // The core limits how much may wait for the disk.
         let (wal_writer, records) = async_channel::unbounded();
         let runtime = &self.inner.runtime;
         let (context, tasks) = NodeContext::new(NodeContextParts {
@@ -253,7 +253,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 }
 
-/// Runs a task; `token` is dropped when it is over.
+/// Runs a task; `token` is dropped when it ends.
 fn spawn<S: Runtime>(
     runtime: &S,
     task: impl Future<Output = ()> + Send + 'static,

@@ -30,8 +30,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Joins a cluster through `seeds`, the addresses of some of its members. Returns when one of
     /// them, or another node that connects meanwhile, has sent its members. This node keeps trying
     /// in the background. This node's own addresses are ignored, so all nodes can use the same
-    /// list. If no other address remains, it returns at once. A node without a log trusts what its
-    /// seeds say about who votes.
+    /// list. If no other address remains, it returns at once. A node without a log trusts the
+    /// voters that its seeds report.
     ///
     /// The nodes of `voters` may be started in any order, even minutes apart. Until they have
     /// bootstrapped the cluster, this returns `Ok` after `membership.join_timeout` even if no seed
@@ -69,7 +69,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// members. If the node was removed earlier, this first readmits it through the control log.
     ///
     /// A process that has called [`leave`](Self::leave) ignores this: it must call `join_cluster`.
-    /// A drain from before the removal may go on: call [`end_drain`](Self::end_drain) on that node.
+    /// A drain from before the removal may continue: call [`end_drain`](Self::end_drain) on that
+    /// node.
     ///
     /// The node must be running, with a certificate of the same cluster. Use this for a node that
     /// does not know the cluster's addresses; otherwise it can call `join_cluster` itself. A call
@@ -178,10 +179,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// others list it as dead until [`remove_node`](Self::remove_node).
     ///
     /// If the cluster has sessions and placement is not paused, the node first drains and hands
-    /// them over. It goes on after `membership.leave_timeout`, or when all other nodes drain, too.
-    /// To wait longer, or to learn whether all were handed over, call [`drain`](Self::drain) first.
-    /// A voter that cannot be replaced ends that drain and stays, without the roles and sessions
-    /// that it has handed over. Without a quorum, that takes up to three times the timeout.
+    /// them over. It stops waiting after `membership.leave_timeout`, or when all other nodes drain,
+    /// too. To wait longer, or to learn whether all were handed over, call [`drain`](Self::drain)
+    /// first. A voter that cannot be replaced ends that drain and stays, without the roles and
+    /// sessions that it has handed over. Without a quorum, that takes up to three times the
+    /// timeout.
     ///
     /// It waits for up to one more timeout until its host has finished the transactions that it has
     /// prepared or is preparing.
@@ -219,7 +221,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    /// Fails once this node is a former member, which would wait for the others for ever.
+    /// Fails once this node is a former member, whose calls would otherwise wait indefinitely.
     pub(crate) async fn given_up<T>(&self) -> Result<T, Error> {
         let context = &self.running()?.context;
         loop {

@@ -40,10 +40,10 @@ impl Default for Restart {
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Prepares this node to be stopped. It hands over leadership, roles and sessions, and the call
-    /// waits until the host has answered the requests that it has then. Routing avoids the node,
-    /// but requests that name it still arrive. It stays a member and keeps its vote. A restart or
-    /// [`end_drain`](Self::end_drain) ends the drain. If the future is dropped, the drain may have
-    /// begun, and the node may keep its sessions: call it again, or end the drain.
+    /// waits until the host has answered the requests that are pending at that time. Routing avoids
+    /// the node, but requests that name it still arrive. It stays a member and keeps its vote. A
+    /// restart or [`end_drain`](Self::end_drain) ends the drain. If the future is dropped, the
+    /// drain may have begun, and the node may keep its sessions: call it again, or end the drain.
     ///
     /// Last, it waits for the transactions that the host has prepared or is preparing, for at most
     /// `membership.leave_timeout` and the rest of `timeout`. It succeeds even if they have not
@@ -195,7 +195,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Returns the latest rolling restart that this node knows, with its result if it has ended.
-    /// Ask after this node's own restart, or after it has missed events. Dropping the future
+    /// Call it after this node's own restart, or after it has missed events. Dropping the future
     /// changes nothing.
     ///
     /// # Errors

@@ -85,7 +85,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Pauses the automatic placement of roles, voters and sessions for `lasts`, even if nodes
     /// fail. Use it for maintenance during which healthy nodes look dead. The roles and sessions of
     /// a node that really dies are unavailable until the pause ends, and a rolling restart waits.
-    /// If that node starts again, its sessions go on from their other copy.
+    /// If that node starts again, its sessions continue from their other copy.
     ///
     /// A new pause replaces the one in force, even a longer one; resuming that one then does
     /// nothing. The leader ends the pause when the time is up. Returns the log index of the pause,
@@ -127,7 +127,7 @@ impl<S: Runtime> RoleHandle<S> {
     /// [`Error::RoleNotConfigured`] when only the configurations of other nodes have the role.
     pub async fn create(&self, placement: Placement) -> Result<(), Error> {
         let known = self.current_spec().await?;
-        // A spec in the log would override the configuration files, which may say more than ours.
+        // A spec in the log would override the configuration files, which may set more than ours.
         if self.state().is_some() {
             let role = self.name()?.clone();
             let spec = known.as_ref().ok_or(Error::RoleNotConfigured { role })?;
@@ -139,8 +139,8 @@ impl<S: Runtime> RoleHandle<S> {
     }
 
     /// Creates or changes the role, and lets `adjust` set the other fields of its [`RoleSpec`]. The
-    /// result overrides the configurations of all nodes for good. Of concurrent calls, the last to
-    /// commit sets the whole spec. If the future is dropped, the role may still be created.
+    /// result permanently overrides the configurations of all nodes. Of concurrent calls, the last
+    /// to commit sets the whole spec. If the future is dropped, the role may still be created.
     ///
     /// # Errors
     /// As [`create`](Self::create), except for [`Error::RoleNotConfigured`].
@@ -153,7 +153,7 @@ impl<S: Runtime> RoleHandle<S> {
         self.propose_spec(known, placement, adjust).await
     }
 
-    /// The spec in the log or in this node's configuration, after all that is committed.
+    /// Catches up with the log, then returns the spec from the log or from the configuration.
     async fn current_spec(&self) -> Result<Option<RoleSpec>, Error> {
         let name = self.name()?;
         if let Err(error) = self.manager.catch_up().await {
@@ -210,17 +210,18 @@ impl<S: Runtime> RoleHandle<S> {
             };
             held.deadline().map(|_| held)
         };
-        // The host's loop comes back at once if its work for the role fails at once.
+        // The host's loop would spin if its work for the role fails immediately.
         yield_now::<S>().await;
         self.when(held).await
     }
 
     /// Waits like [`acquired`](Self::acquired), and meanwhile releases an exclusive role that this
     /// node holds while it drains. A draining node may not act on that role, and the leader waits
-    /// for its release, so nobody would serve it.
+    /// for its release, so no node would serve it.
     ///
     /// Call this only while no work for the role runs on this node, in any task: another node may
-    /// begin at once. If the future is dropped, a release that has begun goes on in the background.
+    /// begin at once. If the future is dropped, a release that has begun continues in the
+    /// background.
     ///
     /// # Errors
     /// As [`acquired`](Self::acquired).
@@ -241,7 +242,7 @@ impl<S: Runtime> RoleHandle<S> {
     /// transfers leadership, so call it on the leader. If the future is dropped, the role may still
     /// move.
     ///
-    /// The leader chooses only voters, but leaves a role with a member that does not vote.
+    /// The leader itself places roles only on voters, but does not take one from a non-voter.
     ///
     /// # Errors
     /// [`Error::TakesNoRole`] when `to` is a witness or drains, as far as this node knows.
@@ -307,7 +308,7 @@ impl<S: Runtime> RoleHandle<S> {
             let granted = context.runtime.within(context.proposal_timeout, granted);
             return granted.await.unwrap_or(Err(Refusal::Unknown.into()))?;
         }
-        // The grant would create the role, and nothing deletes one.
+        // The grant would create the role, and roles cannot be deleted.
         if spec.is_none() && !view.roles.contains_key(&role) {
             return Err(Error::UnknownRole { role });
         }
@@ -458,8 +459,8 @@ impl<S: Runtime> HeldRole<S> {
     /// keeps it if it reaches a majority in time. Dropping the future changes nothing.
     ///
     /// Keep `margin` below three quarters of `control.role_lease`, less two round trips. With more,
-    /// this returns between two renewals of a healthy node. To outlast the loss of the leader,
-    /// leave twice `raft.election_timeout_max` more.
+    /// this returns between two renewals of a healthy node. To outlast the loss of the leader, also
+    /// subtract twice `raft.election_timeout_max`.
     pub async fn lost_within(&self, margin: Duration) {
         let manager = &self.role.manager;
         let Ok(running) = manager.running() else {

@@ -26,7 +26,7 @@ use crate::yielding::yield_on_error;
 /// The maximum number of attempts for one request.
 const TRIES: u32 = 3;
 /// A role's former holder counts as silent after this many probes, one election timeout apart. With
-/// one, a stall of this process would look the same.
+/// a single probe, a stall of this process would look the same.
 const PROBES: u32 = 2;
 
 impl<S: Runtime> ClusterNetworkManager<S> {
@@ -149,7 +149,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             };
             let (node, timeout) = (target.peer.node, until.since(self.now()));
             if timeout.is_zero() {
-                // No node can answer in no time, so this is no failure of the node.
+                // The deadline has already passed, so this does not count as the node's failure.
                 let (target, timeout) = (target.forget(), request.timeout);
                 return yield_on_error::<S, _, _>(Err(Error::Timeout { target, timeout })).await;
             }

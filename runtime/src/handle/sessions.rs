@@ -128,7 +128,7 @@ impl<S: Runtime> Sessions<S> {
             random.copy_from_slice(&self.manager.inner.runtime.entropy()[..16]);
             let id = SessionId(u128::from_le_bytes(random));
             match self.hold(id, Request::Open).await {
-                // Its node was replaced meanwhile. Nobody else knows this id.
+                // The session's owner was replaced meanwhile. No client has this id yet.
                 Err(Error::SessionLost { .. }) => {}
                 opened => return opened,
             }
@@ -143,9 +143,9 @@ impl<S: Runtime> Sessions<S> {
     /// here: resume it again.
     ///
     /// # Errors
-    /// [`Error::SessionLost`] when there is no such session: it has ended, nobody has used it for
-    /// an hour, or both nodes that held it died or were cut off together. [`Error::SessionMoved`]
-    /// when another node has resumed it meanwhile.
+    /// [`Error::SessionLost`] when there is no such session: it has ended, it was unused for an
+    /// hour, or both nodes that held it died or were cut off together. [`Error::SessionMoved`] when
+    /// another node has resumed it meanwhile.
     pub async fn resume(&self, id: SessionId) -> Result<Session<S>, Error> {
         self.hold(id, Request::Resume).await
     }
@@ -154,12 +154,13 @@ impl<S: Runtime> Sessions<S> {
     /// [`Session`] values held on this node keep working. `progress` is called with the status
     /// before each round. A node that [drains](ClusterNetworkManager::drain) does this
     /// automatically. Without a drain, this node stays the backup of the sessions, and begins to
-    /// get them back after 10 s. So use `drain` unless this node alone stops, and at once.
+    /// get them back after 10 s. So use `drain`, unless only this node stops and it does so
+    /// immediately.
     ///
     /// A bucket of sessions moves when its backup has them all, which
-    /// [`Status::copied_in`](sessions::Status::copied_in) estimates. Requests go on meanwhile.
-    /// Without a quorum the call waits for one. If the future is dropped, the moves that have begun
-    /// go on.
+    /// [`Status::copied_in`](sessions::Status::copied_in) estimates. Requests are served meanwhile.
+    /// Without a quorum the call waits for one. If the future is dropped, moves that have begun
+    /// continue.
     ///
     /// # Errors
     /// [`Error::NoSessionBackup`] when no other node can take the sessions for
@@ -248,12 +249,12 @@ impl<S: Runtime> Session<S> {
     /// the session to find out.
     ///
     /// # Errors
-    /// [`Error::SessionMoved`] when the session was resumed elsewhere, or the request was done
-    /// with another or a forgotten result: do not reply.
-    /// [`Error::SessionLost`] when the session no longer exists. [`Error::TooLarge`] when the state
-    /// or the reply is too long. [`Error::Refused`] with `Refusal::Busy` when there is no room.
-    /// A retransmission may find room after all, so repeat the same save, or resume the session.
-    /// [`Error::ZeroSequence`] when `sequence` is 0.
+    /// [`Error::SessionMoved`] when the session was resumed elsewhere, or the request was already
+    /// done and its result differs or is forgotten: do not reply. [`Error::SessionLost`] when the
+    /// session no longer exists. [`Error::TooLarge`] when the state or the reply is too long.
+    /// [`Error::Refused`] with `Refusal::Busy` when there is no room. A retransmission may find
+    /// room after all, so repeat the same save, or resume the session. [`Error::ZeroSequence`] when
+    /// `sequence` is 0.
     pub async fn save(
         &mut self,
         sequence: u64,

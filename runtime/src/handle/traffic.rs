@@ -1,4 +1,5 @@
-//! The host's own messages, requests and streams: from here to a session, past the node.
+//! The host's own messages, requests and streams. They go directly to a transport session and
+//! bypass the node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -27,7 +28,7 @@ use crate::yielding::{yield_now, yield_on_error};
 
 /// How long a connection to a target may take to come up before a message is refused.
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
-/// From a message to this node itself that found no room to its next try.
+/// The retry interval for a message to this node itself while the inbox is full.
 const OWN_AGAIN: Duration = Duration::from_millis(10);
 
 impl<S: Runtime> ClusterNetworkManager<S> {
@@ -45,21 +46,21 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # }
     /// ```
     ///
-    /// If the future is dropped, the message may arrive all the same.
+    /// If the future is dropped, the message may still arrive.
     ///
     /// # Errors
     /// [`Error::Unreachable`] when there is no connection and none can be made, or the session
     /// ended and the message has certainly not arrived.
     /// [`Error::PeerBusy`] when a long message found no room there. [`Error::Backlog`] when the
-    /// other host has made no room for it within `transport.attempts` times
-    /// `transport.retry_interval`, in steps of a 64th of `transport.credit_bytes`, or none for the
-    /// rest of a long message: it does not arrive.
-    /// [`Error::Disconnected`] when nothing was acknowledged for as long, or the other
-    /// node ended the session or started anew: the message may have arrived. [`Error::Timeout`]
-    /// when the other node stays connected but does not confirm the message, for twice as long if
-    /// this host sends it little else, and otherwise for ten minutes: it may have arrived, too.
-    /// [`Error::TooLarge`] when the message is longer than `transport.message_bytes_max`.
-    /// [`Error::TooManyStreams`] when a long message finds all streams in use.
+    /// other host has made no room for the message, or for the rest of a long one, within
+    /// `transport.attempts` times `transport.retry_interval`: the message does not arrive. Room
+    /// counts in steps of a 64th of `transport.credit_bytes`. [`Error::Disconnected`] when nothing
+    /// was acknowledged for as long, or the other node ended the session or restarted: the
+    /// message may have arrived. [`Error::Timeout`] when the other node stays connected but does
+    /// not confirm the message, which may have arrived. That takes twice as long if this host sends
+    /// it little else, and otherwise ten minutes. [`Error::TooLarge`] when the message is longer
+    /// than `transport.message_bytes_max`. [`Error::TooManyStreams`] when a long message finds all
+    /// streams in use.
     pub async fn send(
         &self,
         target: NodeId,
@@ -70,7 +71,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Sends a message to a node that need not be a member. Without a connection to it, this node
-    /// also dials `address`. If the future is dropped, the message may arrive all the same.
+    /// also dials `address`. If the future is dropped, the message may still arrive.
     ///
     /// # Errors
     /// As [`send`](Self::send).
@@ -110,7 +111,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         yield_on_error::<S, _, _>(sent.await).await
     }
 
-    /// Sends without waiting: not for room, and not for the message to arrive.
+    /// Sends a message without waiting for room in the queue or for its delivery.
     ///
     /// # Errors
     /// [`Error::Backlog`] when there is no room, [`Error::Unreachable`] when there is no
@@ -158,7 +159,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             if target == self.inner.name.node || !member.state.is_live() {
                 continue;
             }
-            // Until it is known better: a node that stops runs no further task.
+            // The default result: a node that is stopping does not run the task.
             results.insert(target, Err(Error::Stopped));
             // A handle in the task would keep the node running after the host has dropped its own.
             let (shared, message, outcome) = (context.clone(), message.clone(), outcome.clone());
@@ -186,9 +187,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         Ok(results.into_iter().collect())
     }
 
-    /// Opens a stream to the host of `target`: bytes in order, at the pace of their reader, beside
-    /// everything else that is sent there. A member needs no `address`: `None`. No stream leads to
-    /// the own node. If the future is dropped, no stream is opened.
+    /// Opens an ordered, flow-controlled byte stream to the host of `target`, multiplexed with the
+    /// other traffic to that node. For a member, `address` may be `None`. A node cannot open a
+    /// stream to itself. If the future is dropped, no stream is opened.
     ///
     /// # Errors
     /// [`Error::TooManyStreams`], or as [`send`](Self::send).
@@ -206,22 +207,22 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         yield_on_error::<S, _, _>(OutgoingStream::open(peer, priority, 0, S::wake_later)).await
     }
 
-    /// What this node has counted since it started; all zero before.
+    /// Returns this node's metrics since its start. All are zero before the start.
     #[must_use]
     pub fn get_all_metrics(&self) -> Metrics {
         let running = self.running();
         running.map_or(Metrics::default(), |running| Metrics::of(&running.context))
     }
 
-    /// Asks the host of `target` and awaits its reply. If the future is dropped, the request may be
-    /// done all the same.
+    /// Sends a request to the host of `target` and waits for the reply. If the future is dropped,
+    /// the request may still be executed.
     ///
     /// # Errors
-    /// Certainly not done: [`Error::Unreachable`] (no connection within `timeout`),
-    /// [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`], [`Error::TooLarge`] (longer
-    /// than a quarter of `transport.credit_bytes`). Perhaps done:
-    /// [`Error::Timeout`], [`Error::Unanswered`], and [`Error::Disconnected`], which comes when
-    /// `target` is declared dead while the request waits.
+    /// The request was certainly not executed after [`Error::Unreachable`] (no connection within
+    /// `timeout`), [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`],
+    /// [`Error::TooLarge`] (longer than a quarter of `transport.credit_bytes`). It may have been
+    /// executed after [`Error::Timeout`], [`Error::Unanswered`], and [`Error::Disconnected`], which
+    /// occurs when `target` is declared dead while the request waits.
     pub async fn request(
         &self,
         target: NodeId,
@@ -233,7 +234,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         answered.await?.into_result(target, timeout)
     }
 
-    /// Asks the host of `target`; what it answered, also if that is no reply.
+    /// Sends a request to the host of `target`, and returns its outcome even if that is no reply.
     pub(super) async fn exchange(
         &self,
         target: NodeId,
@@ -312,7 +313,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         sent.map_err(|error| Error::of_submit(error, target))
     }
 
-    /// What this node sends to itself. Waits for room as long as for that of another host.
+    /// Sends messages to this node's own inbox. Waits for room as long as a send to another host.
     async fn send_to_self(
         &self,
         priority: Priority,
@@ -363,7 +364,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
     }
 
-    /// The peer `target`, with a connection: the one there is, or a new one.
+    /// Returns the peer `target`. Connects first if there is no connection.
     async fn connect(
         &self,
         target: NodeId,
@@ -410,7 +411,8 @@ async fn reach<S: Runtime>(
         for dial in dials {
             was_there |= dial.result().await == Some(true);
         }
-        // What has failed as a duplicate of another connection says that this one is coming up.
+        // A dial that reached the target but ended as a duplicate means that another connection is
+        // coming up.
         match context.directory.connected(target) {
             None if was_there => std::future::pending().await,
             connected => connected,
@@ -477,7 +479,7 @@ pub(crate) async fn send_all(
     let mut confirmation = None;
     let confirmed = |mut confirmation: Confirmation| async move {
         match poll_fn(|cx| confirmation.poll(cx, || peer.now())).await {
-            // That is known of one message only: others may have arrived.
+            // `Unreachable` holds for one message only: others may have arrived.
             Err(Error::Unreachable { .. }) if messages.len() > 1 => {
                 Err(Error::Disconnected { target })
             }
@@ -485,7 +487,7 @@ pub(crate) async fn send_all(
         }
     };
     while !rest.is_empty() {
-        // Once some may have arrived, no error says that nothing has happened.
+        // Once some messages may have arrived, no error may claim that none did.
         let is_first = rest.len() == messages.len();
         let in_doubt = |error: Error| match is_first || error.may_have_happened() {
             true => error,
@@ -509,7 +511,7 @@ pub(crate) async fn send_all(
         let sent = peer.when_taken(priority, len, send).await;
         let (count, last) = sent.map_err(|error| in_doubt(Error::of_submit(error, target)))?;
         (rest, plain) = (&rest[count..], plain - count);
-        // If the session ended in between, those before are lost, though these may arrive.
+        // If the session ended in between, earlier messages are lost, though these may arrive.
         if let Some(earlier) = confirmation.replace(last)
             && let Some(Err(error)) = poll_once(confirmed(earlier)).await
         {

@@ -57,7 +57,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::OutcomeUnknown`] when all operations were for one node, which died before it
     /// reported the outcome. [`Error::TooLarge`] when the operations for one node exceed 256 KiB,
     /// counting 8 extra bytes for each. [`Error::Refused`] with `Refusal::Busy` when too many
-    /// transactions are under way, or one of the nodes has not confirmed the end of too many.
+    /// transactions are under way, or one of the nodes has too many unconfirmed outcomes.
     /// `Refusal::Unknown` when this node has left, is removed, or was cut off until the log forgot
     /// the outcome. The transaction may have committed, or may commit if this node is added again.
     pub async fn transact(

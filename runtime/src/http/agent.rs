@@ -1,7 +1,8 @@
-//! HAProxy's agent check: one line that says how much work a node takes.
+//! HAProxy's agent check: one line that reports whether a node accepts work.
 //!
-//! `up ready 100%` from a member that serves, `drain` from one that leaves or drains: sessions may
-//! end and no new ones come. `down` with the reason from one that cannot serve.
+//! A serving member answers `up ready 100%`. A member that leaves or drains answers `drain`:
+//! existing sessions may finish, and it gets no new ones. A node that cannot serve answers `down`
+//! with the reason.
 
 use quorate_core::time::Time;
 

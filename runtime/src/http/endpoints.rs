@@ -1,9 +1,9 @@
-//! What each path answers: pure functions of the published view.
+//! The response for each path, computed by pure functions of the published view.
 //!
 //! | path | 200 when |
 //! |---|---|
-//! | `/livez` | the node's event loop turns; whatever the cluster does |
-//! | `/readyz` | the node is a member and does not leave |
+//! | `/livez` | the node's event loop runs, whatever the state of the cluster |
+//! | `/readyz` | the node is a member and is not leaving |
 //! | `/health/leader` | it leads, with a majority behind it |
 //! | `/health/replica` | it follows a leader; `?max_lag=N`: at most N entries behind |
 //! | `/health/quorum` | the cluster can decide |
@@ -13,7 +13,7 @@
 //! has halted, and none is still being fetched. A witness fails the last two.
 //!
 //! Anything else is 503, with the reason. A view that is older than [`VIEW_AGE_MAX`] answers 503,
-//! since nobody knows what has happened since.
+//! because it may be out of date.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
@@ -111,7 +111,7 @@ impl<S: Runtime> Endpoints<S> {
         }
         match request.path.as_str() {
             "/" => Response::text("text/html; charset=utf-8", PAGE.as_str()),
-            // A leader that hangs must not go on exporting that it leads.
+            // A leader that hangs must not keep exporting that it leads.
             "/metrics" => match fresh(now, view) {
                 Ok(view) => {
                     let metrics = Metrics::of(&self.context);
@@ -143,7 +143,7 @@ impl<S: Runtime> Endpoints<S> {
             },
             _ => Response::problem(
                 404,
-                "there are /, /livez, /readyz, /health/leader, /health/replica, /health/quorum, \
+                "paths: /, /livez, /readyz, /health/leader, /health/replica, /health/quorum, \
                  /health/role/NAME, /members, /cluster and /metrics",
             ),
         }
@@ -183,7 +183,7 @@ impl<S: Runtime> Endpoints<S> {
         Response::json(status, &body)
     }
 
-    /// Where requests would go now, and why there.
+    /// The node that each kind of request would be routed to now, and why.
     fn requests(&self) -> Vec<Value> {
         let routes = self.context.router.snapshot();
         let offers = routes
@@ -291,7 +291,7 @@ impl<S: Runtime> Endpoints<S> {
 /// The maximum number of tables whose routing the page shows.
 const TABLES_MAX: usize = 20;
 
-/// Why the router chose a node: only that one may do the request, or it compares well with another.
+/// Why the router chose a node: only that node may serve the request, or it beats a rival.
 fn reason(choice: &balance::Choice, epoch: Option<Epoch>) -> String {
     match (epoch, &choice.rival) {
         (Some(Epoch(epoch)), _) => format!("it holds the role under epoch {epoch}"),
@@ -304,8 +304,8 @@ fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Who reaches whom and how well, as each reports: from, to, quality in hundredths, round trip in
-/// microseconds.
+/// The links between members, as each member reports them: from, to, quality in hundredths, round
+/// trip in microseconds.
 fn links(view: &PublishedView) -> Vec<[u64; 4]> {
     let me = view.status.me.node;
     let own = view.links.iter().map(|link| {
@@ -322,7 +322,7 @@ fn links(view: &PublishedView) -> Vec<[u64; 4]> {
     own.chain(others).collect()
 }
 
-/// How this node is linked with a member.
+/// The health of this node's link to a member.
 fn link(link: &LinkHealth) -> Value {
     let Delays {
         latency,
@@ -374,14 +374,12 @@ pub(super) fn fresh(now: Time, view: Option<&PublishedView>) -> Result<&Publishe
     let view = view.ok_or("the node has not started yet")?;
     let age = now.since(view.at);
     if age > VIEW_AGE_MAX {
-        return Err(format!(
-            "the node's event loop has not turned for {age:.1?}"
-        ));
+        return Err(format!("the node's event loop has not run for {age:.1?}"));
     }
     Ok(view)
 }
 
-/// What the checks know of the host, beside the node's view.
+/// The host's state that the checks need in addition to the node's view.
 #[derive(Default)]
 struct Host {
     state_problems: Vec<String>,
@@ -391,7 +389,7 @@ struct Host {
     given_up: BTreeSet<RoleName>,
 }
 
-/// What a path checks, and its result; `None` for a path that checks nothing.
+/// Runs the check that a path names; `None` if the path is not a check.
 fn check(
     now: Time,
     view: Option<&PublishedView>,
@@ -402,7 +400,7 @@ fn check(
     let of_view = |check: fn(&PublishedView) -> Check| fresh(now, view).and_then(check);
     let with_states = |check: Check| require_states(&host.state_problems).and(check);
     Some(match path {
-        "/livez" => of_view(|_| Ok("the event loop turns".to_owned())),
+        "/livez" => of_view(|_| Ok("the event loop runs".to_owned())),
         "/readyz" => readiness(now, view, &host.state_problems),
         "/health/leader" => with_states(of_view(leads)),
         "/health/quorum" => of_view(has_quorum),
@@ -419,8 +417,9 @@ fn check(
     })
 }
 
-/// Whether the node is a member that takes work. It does not depend on a quorum: reads go on
-/// without one, and a load balancer that takes every node away makes an outage complete.
+/// Whether the node is a member that accepts work. This does not depend on a quorum: reads continue
+/// without one, and a load balancer that removes every node turns a partial outage into a total
+/// one.
 pub(super) fn readiness(
     now: Time,
     view: Option<&PublishedView>,
@@ -435,7 +434,9 @@ pub(super) fn readiness(
         return Err(rejection);
     }
     if view.is_leaving || view.is_draining {
-        return Err(format!("{me} hands over what it has, and will be stopped"));
+        return Err(format!(
+            "{me} is handing over its work, and will be stopped"
+        ));
     }
     let own = view.members.iter().find(|member| member.node == me);
     if own.is_none_or(|own| own.state != State::Alive) {
@@ -494,7 +495,7 @@ fn max_lag(query: &str) -> Result<u64, String> {
         let misspelt = parts().find(|it| it.starts_with("max") || it.starts_with("lag"));
         return misspelt.map_or(Ok(u64::MAX), |it| Err(format!("\"{it}\": write max_lag=N")));
     };
-    let wrong = |_| format!("max_lag is a number of entries, and no \"{lag}\"");
+    let wrong = |_| format!("max_lag must be a number of entries, not \"{lag}\"");
     lag.parse().map_err(wrong)
 }
 
@@ -537,7 +538,7 @@ fn holds(now: Time, view: &PublishedView, host: &Host, role: &str) -> Check {
             let (node, epoch) = (holder.node, state.epoch.0);
             Ok(format!("{node} holds it under epoch {epoch}"))
         }
-        Some(_) => Err("it held it, and has not reached a majority since".to_owned()),
+        Some(_) => Err("it has not reached a majority to renew its lease".to_owned()),
         None => Err("nobody holds it".to_owned()),
     }
 }

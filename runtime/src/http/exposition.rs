@@ -1,8 +1,7 @@
 //! The metrics as text for Prometheus (text format 0.0.4).
 //!
-//! A node's numbers are a plain value, so that rendering them is all there is to do; the
-//! instruments of a metrics library would be a second place for each number. Labels have a bound: a
-//! priority, a state, a role, or one of the members.
+//! A node's metrics are a plain value, so they only need rendering; a metrics library would store
+//! each number a second time. Label values are bounded: a priority, a state, a role, or a member.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
@@ -19,7 +18,7 @@ use quorate_core::voters::Voters;
 use crate::metrics::Metrics;
 use crate::published_view::PublishedView;
 
-/// A number of a link, in millionths of its unit.
+/// Reads one metric of a link, in millionths of its unit.
 type OfLink = fn(&LinkHealth) -> u64;
 
 /// The metrics of each link. A node has a link with each member that it is connected with.
@@ -113,7 +112,8 @@ impl Exposition {
         };
     }
 
-    /// Buckets of durations, in seconds. Every second one of ours is enough to tell 1 ms from 4.
+    /// Writes a histogram of durations, in seconds. Every second bucket is enough to tell 1 ms from
+    /// 4 ms.
     fn histogram(&mut self, name: &str, labels: &str, histogram: &Histogram) {
         let bucket = format!("{name}_bucket");
         let comma = if labels.is_empty() { "" } else { "," };
@@ -131,7 +131,7 @@ impl Exposition {
     }
 }
 
-/// Millionths of a unit, written as the unit: of microseconds, seconds.
+/// Displays millionths as whole units, such as microseconds as seconds.
 struct Seconds(u64);
 
 impl Display for Seconds {
@@ -140,7 +140,7 @@ impl Display for Seconds {
     }
 }
 
-/// The numbers of a node and of what it knows of the others.
+/// Renders the metrics of a node, its members, links and roles.
 pub(super) fn render(
     metrics: &Metrics,
     members: &[Member],
@@ -316,7 +316,7 @@ mod tests {
         }
     }
 
-    /// `QUORATE_BLESS=1` writes the page anew.
+    /// `QUORATE_BLESS=1` regenerates the page.
     #[test]
     fn reference_page_lists_every_metric() {
         let text = render(&Metrics::default(), &[], &[link()], &[(role("a"), None)]);

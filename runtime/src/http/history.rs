@@ -1,4 +1,4 @@
-//! What has happened lately, in sentences, for the page.
+//! Recent events as text, for the status page.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -11,23 +11,23 @@ use quorate_core::time::Time;
 
 use crate::event::ClusterEvent;
 
-/// Events that are kept.
+/// The maximum number of events kept.
 const EVENTS_MAX: usize = 200;
 /// How many of them may be refusals of peers, which any host on the network can cause.
 const REFUSALS_MAX: usize = 50;
 /// Some warnings repeat as long as their cause lasts, and would push out all other events. Such a
 /// warning gets a new entry only after this much silence.
 const REPEAT_GAP: Duration = Duration::from_secs(90);
-/// Leaders that are kept.
+/// The maximum number of leader changes kept.
 const LEADERS_MAX: usize = 64;
 
-/// Something that happened.
+/// One event in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     /// Counted from 1 in each boot.
     pub(super) number: u64,
     pub(super) at: Time,
-    /// How bad it is: `good`, `info`, `warn` or `bad`.
+    /// The severity: `good`, `info`, `warn` or `bad`.
     pub(super) tone: &'static str,
     pub(super) text: String,
     is_refusal: bool,
@@ -96,7 +96,7 @@ pub(super) fn lock(history: &Mutex<History>) -> std::sync::MutexGuard<'_, Histor
     history.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// An event with its cause, in a sentence; `None` for what an operator does not look for.
+/// Describes an event and its cause in a sentence; `None` if it is of no interest to operators.
 #[allow(clippy::wildcard_enum_match_arm)] // Most events are for hosts.
 fn describe(event: &ClusterEvent) -> Option<(&'static str, String)> {
     let described = match event {
@@ -168,7 +168,7 @@ fn describe(event: &ClusterEvent) -> Option<(&'static str, String)> {
         }
         ClusterEvent::SessionsMigrated { count } => (
             "info",
-            format!("{count} sessions of other nodes are this one's"),
+            format!("{count} sessions moved here from other nodes"),
         ),
         ClusterEvent::SplitBrain {
             verdict,

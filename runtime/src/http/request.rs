@@ -1,4 +1,4 @@
-//! A request, and how it is read.
+//! Reads and parses HTTP requests.
 
 use super::response::{Method, Response};
 use crate::runtime::Reader;
@@ -7,7 +7,7 @@ use crate::runtime::Reader;
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 const HEADERS_MAX: usize = 64;
 
-/// A request, as far as it matters here.
+/// The parts of a request that the endpoints use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
     pub(super) method: Method,
@@ -15,7 +15,7 @@ pub(super) struct Request {
     pub(super) query: String,
 }
 
-/// Reads the head of a request; a body is of no interest.
+/// Reads the head of a request; a body is ignored.
 pub(super) async fn read_request(reader: &mut impl Reader) -> Result<Request, Response> {
     let (mut head, mut len) = (vec![0; 2048], 0);
     loop {
@@ -56,7 +56,7 @@ fn parse(head: &[u8]) -> Result<Option<Request>, Response> {
         Some("HEAD") => Method::Head,
         Some("OPTIONS") => Method::Options,
         Some(_) | None => {
-            let what = "everything here is read by GET, HEAD or OPTIONS";
+            let what = "only GET, HEAD and OPTIONS are allowed";
             return Err(Response::problem(405, what));
         }
     };
@@ -75,8 +75,8 @@ fn parse(head: &[u8]) -> Result<Option<Request>, Response> {
     }))
 }
 
-/// Reads what the client still sends: closing a socket with unread bytes resets the connection and
-/// can discard the response.
+/// Discards the client's remaining bytes: closing a socket with unread bytes resets the connection
+/// and can discard the response.
 pub(super) async fn drain(reader: &mut impl Reader) {
     let mut rest = [0; 1024];
     for _ in 0..HEAD_BYTES_MAX / rest.len() {

@@ -1,4 +1,4 @@
-//! An answer, and its bytes.
+//! HTTP responses and their encoding.
 
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ impl Response {
         }
     }
 
-    /// A value, with the status it stands for.
+    /// A JSON response with the given status.
     pub(super) fn json(status: u16, value: &Value) -> Response {
         Response {
             status,
@@ -35,12 +35,12 @@ impl Response {
         }
     }
 
-    /// Why a request is not answered.
+    /// An error response with its reason.
     pub(super) fn problem(status: u16, reason: &str) -> Response {
         Response::json(status, &json!({ "reason": reason }))
     }
 
-    /// What was asked for, or why there is none.
+    /// Returns the body: as `Ok` for status 200, otherwise as the error text.
     pub(super) fn into_body(self) -> Result<Vec<u8>, String> {
         match self.status {
             200 => Ok(self.body),
@@ -53,8 +53,8 @@ impl Response {
         self.status
     }
 
-    /// The whole answer. Every method gets the same status and head; only GET gets the body, and
-    /// OPTIONS has none.
+    /// Encodes the response. Every method gets the same status and head; only GET gets the body,
+    /// and OPTIONS has none.
     pub(super) fn encode(&self, method: Method) -> Vec<u8> {
         let reason = match self.status {
             200 => "OK",

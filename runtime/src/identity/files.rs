@@ -99,7 +99,7 @@ impl Identity {
     }
 }
 
-/// A key that others can read is as good as published.
+/// Rejects a private key that other users can access, or only warns if `is_allowed`.
 fn check_key_mode(directory: &Path, is_allowed: bool) -> Result<(), IdentityError> {
     let file = directory.join(KEY_FILE);
     let mode = match private::exposed_mode(&file) {

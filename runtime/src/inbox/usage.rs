@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_core::transport::Config;
 
-/// About what the shortest frame takes while it waits for its acknowledgement.
+/// Approximate memory of the shortest frame while it waits for its acknowledgement.
 pub(crate) const FRAME_BYTES: usize = 64;
 
 /// Bytes that this node holds of the messages of one sender, over all its connections and sessions.
@@ -20,17 +20,17 @@ pub(crate) struct Usage {
     charged: [AtomicUsize; 3],
     /// Streams that wait for the host.
     pub(super) streams: AtomicUsize,
-    /// For `messages` and parts: as much as flow control allows two sessions. A sender that
+    /// The limit for `messages` and parts: the flow-control windows of two sessions. A sender that
     /// begins one session after the other gets no more.
     bytes_max: usize,
-    /// For replies, and again for frames: as much, and one of the longest replies.
+    /// The limit for replies, and separately for frames: `bytes_max` plus one longest reply.
     replies_max: usize,
 }
 
-/// What a [`Charge`] counts as.
+/// The quota that a [`Charge`] counts against.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Quota {
-    /// Unread bytes of streams, parts of messages, and what is kept of each client connection.
+    /// Unread bytes of streams, parts of messages, and the state of each client connection.
     Parts,
     /// Commands that are being answered, and replies that the sender has not acknowledged.
     Replies,
@@ -67,7 +67,7 @@ impl Usage {
         self.messages.load(Ordering::Relaxed) + self.charged(Quota::Parts) > self.bytes_max
     }
 
-    /// With the inbox locked, so that it needs no `fetch_add`, which would cost more.
+    /// The caller holds the inbox's lock, so this needs no `fetch_add`, which would cost more.
     pub(super) fn add(&self, messages: usize) {
         let sum = self.messages.load(Ordering::Relaxed) + messages;
         self.messages.store(sum, Ordering::Relaxed);
@@ -106,11 +106,11 @@ impl Drop for Charge {
     }
 }
 
-/// Room for what flow control does not count.
+/// The memory budget for messages that flow control does not count.
 #[derive(Debug)]
 pub(super) struct SharedRoom {
     bytes_max: usize,
-    /// By all senders.
+    /// Bytes in use by all senders.
     taken: Mutex<usize>,
 }
 
@@ -122,7 +122,7 @@ impl SharedRoom {
         })
     }
 
-    /// Whether there are `len` bytes more for a sender: it may hold as much as it leaves free.
+    /// Whether a sender may use `len` more bytes: it may hold as much as it leaves free.
     pub(super) fn has(&self, usage: &Usage, len: usize) -> bool {
         self.fits(*self.lock(), usage, len)
     }
@@ -145,7 +145,7 @@ impl SharedRoom {
         Some(Reserved { room, usage, len })
     }
 
-    /// Messages of a sender take room.
+    /// Charges a sender's messages to the room, without checking the limit.
     pub(super) fn take(&self, usage: &Usage, len: usize) {
         if len > 0 {
             let mut taken = self.lock();
@@ -168,7 +168,7 @@ impl SharedRoom {
     }
 }
 
-/// Room for a message that is on its way, given back when dropped.
+/// Room for a message that is still arriving, released when dropped.
 pub(crate) struct Reserved {
     room: Arc<SharedRoom>,
     usage: Arc<Usage>,

@@ -1,8 +1,9 @@
 //! Makes connections: accepts them, dials, and dials again.
 //!
 //! The session with each peer is supervised: without progress its connection is first probed, then
-//! made anew, and finally the session is given up. A node that stays away and is not a live member
-//! is forgotten, or a cluster that replaces its nodes would keep a task for each that it ever had.
+//! replaced, and finally the session is given up. A node that stays disconnected and is not a live
+//! member is forgotten, or a cluster that replaces its nodes would keep a task for each that it
+//! ever had.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +17,7 @@ use quorate_core::id::NodeId;
 use quorate_core::transport::{CONNECT_INTERVAL, CONNECT_TIMEOUT, Link, Lost, Stall};
 
 use super::Connection;
-use super::connection_task::{ConnectionTask, Origin, Socket, introduce};
+use super::connection_task::{ConnectionTask, Origin, Socket, tls_handshake};
 use super::external::NO_NODE;
 use super::inbound::ConnectionEnd;
 use super::limiter::Permit;
@@ -32,7 +33,7 @@ use crate::runtime::{Reader, Runtime, Writer};
 use crate::tls::{Session, Settings};
 use crate::yielding::yield_now;
 
-/// A node shows a relay its source address at most this often.
+/// A node authenticates its source address to a relay at most this often.
 const AUTHENTICATE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Pause after the system refused to accept (such as: no more file descriptors).
@@ -77,7 +78,7 @@ fn admit<S: Runtime>(context: &Arc<NodeContext<S>>, stream: S::Stream, address: 
     }
 }
 
-/// Serves a connection, or forwards it to another node if its caller wants that.
+/// Serves a connection, or forwards it to another node if its preamble asks for that.
 async fn serve_accepted<S: Runtime>(
     context: Arc<NodeContext<S>>,
     mut socket: Socket<S>,
@@ -162,16 +163,16 @@ pub(crate) async fn dial_through<S: Runtime>(
         let shown = authenticate_at(&context, relay.node, relay_address);
         let shown = context.runtime.within(limit, shown);
         let is_shown = context.tasks.until_stopped(shown).await == Some(Some(Some(())));
-        // A late call through a relay would disturb a connection that has come up meanwhile.
+        // A late dial through a relay would disturb a connection that has come up meanwhile.
         if !is_shown || context.directory.connected(node).is_some() {
             return;
         }
     }
 }
 
-/// Shows a relay the address from which this node connects: it forwards only from addresses that it
-/// knows, and may have dialled all connections so far. No hello follows the TLS handshake, so this
-/// replaces no connection.
+/// Authenticates this node's source address to a relay. The relay forwards only from known
+/// addresses, and may have dialled all connections so far. No hello follows the TLS handshake, so
+/// this replaces no connection.
 async fn authenticate_at<S: Runtime>(
     context: &NodeContext<S>,
     relay: NodeId,
@@ -194,7 +195,7 @@ async fn authenticate_at<S: Runtime>(
         relay: None,
     };
     let settings = context.access.settings();
-    let handshake = introduce(context, &settings, &mut socket, origin);
+    let handshake = tls_handshake(context, &settings, &mut socket, origin);
     handshake.await.ok()?;
     socket.writer.shutdown().await.ok()?;
     // Closing with unread bytes would reset the connection, maybe before the relay has read all.
@@ -202,8 +203,8 @@ async fn authenticate_at<S: Runtime>(
     Some(())
 }
 
-/// Connects, and serves the connection until it ends. Says whether the other end was a node of the
-/// cluster, and the expected one.
+/// Connects, and serves the connection until it ends. Returns whether the other end was the
+/// expected node of the cluster.
 pub(crate) async fn dial<S: Runtime>(
     context: Arc<NodeContext<S>>,
     address: SocketAddr,
@@ -255,8 +256,8 @@ pub(crate) async fn dial_and_authenticate<S: Runtime>(
     }
 }
 
-/// Connects. While nobody answers, another attempt begins every [`CONNECT_INTERVAL`]: the system
-/// repeats the first packet of an old one only seconds after the network is well again.
+/// Connects. Until the peer answers, another attempt begins every [`CONNECT_INTERVAL`], because the
+/// kernel may retransmit the SYN of an old attempt only seconds after the network has recovered.
 fn connect<S: Runtime>(
     context: &NodeContext<S>,
     address: SocketAddr,
@@ -270,7 +271,7 @@ fn connect<S: Runtime>(
     })
 }
 
-/// Serves a connection until it ends. Says whether the certificate of the other end was in order.
+/// Serves a connection until it ends. Returns whether the peer's certificate was accepted.
 async fn run_connection<S: Runtime>(
     context: Arc<NodeContext<S>>,
     socket: Socket<S>,
@@ -306,7 +307,7 @@ async fn authenticate<S: Runtime>(
     permit: Option<Permit>,
 ) -> Option<Box<Authenticated<S>>> {
     let settings = context.access.settings();
-    let handshake = introduce(context, &settings, &mut socket, origin);
+    let handshake = tls_handshake(context, &settings, &mut socket, origin);
     let limit = context.transport.hello_timeout;
     let limited = async {
         let late = || Err(ConnectionEnd::Refused(PeerRefusal::NoHandshake(limit)));
@@ -362,14 +363,14 @@ pub(crate) async fn run_authenticated<S: Runtime>(
     if let Some(permit) = &permit {
         permit.on_authenticated();
     }
-    // Behind a relay it is somewhere else.
+    // The address of a relayed connection does not show where the peer is.
     if connection.peer().external().is_none() && origin.relay().is_none() {
         let limiter = &context.limiter;
         let is_dialed = matches!(origin, Origin::Dialed { .. });
         limiter.on_authenticated(connection.node(), address.ip(), is_dialed);
     }
     context.registry.register(&connection);
-    // A change of the settings in between has not found it in the registry.
+    // A reload of the settings during the handshake missed this connection: it was not registered.
     let in_force = context.access.settings();
     if !in_force.is_same(&settings) {
         certificate_monitor::disconnect_if_untrusted(&context, &in_force, &connection);
@@ -385,7 +386,7 @@ pub(crate) async fn run_authenticated<S: Runtime>(
     };
     let end = serve(&mut task, socket).await;
     task.connection.cut();
-    // The driver gets it, too; it may have ended by now.
+    // The driver also removes the connection, but it may have stopped by now.
     let peer = task.connection.peer();
     peer.remove(task.connection.id(), !matches!(end, ConnectionEnd::Local));
     context.registry.unregister(task.connection.id());
@@ -404,7 +405,7 @@ pub(crate) async fn run_authenticated<S: Runtime>(
     true
 }
 
-/// The connection with a holder whose certificate is in order; `None` before the node has started.
+/// Creates the connection to an authenticated holder; `None` before the node has started.
 fn open<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     session: Session,
@@ -453,7 +454,7 @@ async fn serve<S: Runtime>(task: &mut ConnectionTask<S>, socket: Socket<S>) -> C
     end
 }
 
-/// Tells the driver and the log how a connection ended.
+/// Reports to the driver and the log how a connection ended.
 async fn report<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     address: SocketAddr,
@@ -498,7 +499,7 @@ async fn report<S: Runtime>(
     let _driver_gone = context.mailbox.send(driver_event).await;
 }
 
-/// Watches over the session with a peer until the node stops or forgets the peer.
+/// Runs the timers of the session with a peer until the node stops or forgets the peer.
 async fn supervise<S: Runtime>(context: Arc<NodeContext<S>>, peer: Arc<Peer>) {
     let (runtime, config) = (&context.runtime, &context.transport);
     let forget_after = config.retry_interval * config.attempts * FORGET_FACTOR;
@@ -544,7 +545,7 @@ fn forget<S: Runtime>(context: &NodeContext<S>, peer: &Arc<Peer>) -> bool {
     !is_live && context.directory.forget(peer, on_forgotten)
 }
 
-/// Connects again, where the node was reached last; if that is not known, the core will.
+/// Reconnects to the node's last known address. If there is none, it leaves dialling to the core.
 fn redial<S: Runtime>(context: &Arc<NodeContext<S>>, peer: &Arc<Peer>) {
     if [context.name.node, peer.node()].contains(&NO_NODE) {
         return;

@@ -31,18 +31,18 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Which side opened a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Origin {
-    /// We did.
+    /// This node dialled.
     Dialed {
-        /// Who must answer, if known.
+        /// The node that must answer, if known.
         expected: Option<NodeId>,
         /// The core asked for it and wants to know how it ends.
         is_solicited: bool,
-        /// Who forwards its bytes, if anybody does.
+        /// The relay that forwards its bytes, if any.
         relay: Option<Relay>,
     },
-    /// They did.
+    /// The peer dialled.
     Accepted {
-        /// Who forwards its bytes, if anybody does.
+        /// The relay that forwards its bytes, if any.
         relay: Option<Relay>,
     },
 }
@@ -55,7 +55,7 @@ impl Origin {
     }
 }
 
-/// A socket, and what has arrived of it already.
+/// A socket, and the bytes already read from it.
 pub(super) struct Socket<S: Runtime> {
     pub(super) reader: S::Reader,
     pub(super) writer: S::Writer,
@@ -88,8 +88,8 @@ fn set_loss_recovery(socket: &socket2::Socket, config: &quorate_core::transport:
     }
 }
 
-/// The TLS handshake, and who the certificate says it is.
-pub(super) async fn introduce<S: Runtime>(
+/// Runs the TLS handshake. Returns the session and the holder of the peer's certificate.
+pub(super) async fn tls_handshake<S: Runtime>(
     context: &NodeContext<S>,
     settings: &Settings,
     socket: &mut Socket<S>,
@@ -110,7 +110,7 @@ pub(super) async fn introduce<S: Runtime>(
         let shaken = session.handshake(read_buffer.bytes(), &mut out);
         let written = writer.write_all(out.bytes()).await;
         out.clear();
-        // Why the handshake failed says more than that its alert found nobody.
+        // The handshake error is more useful than a failure to write its alert.
         let (taken, phase) = shaken.map_err(refused)?;
         read_buffer.consume(taken);
         written.map_err(ConnectionEnd::Socket)?;
@@ -128,7 +128,7 @@ pub(super) async fn introduce<S: Runtime>(
         }
         read_buffer.commit(received);
     }
-    let found = who(context, &session, origin).map_err(ConnectionEnd::Refused)?;
+    let found = identify(context, &session, origin).map_err(ConnectionEnd::Refused)?;
     Ok((session, found))
 }
 
@@ -136,7 +136,7 @@ fn refused(error: rustls::Error) -> ConnectionEnd {
     ConnectionEnd::Refused(PeerRefusal::of_tls(&error))
 }
 
-fn who<S: Runtime>(
+fn identify<S: Runtime>(
     context: &NodeContext<S>,
     session: &Session,
     origin: Origin,
@@ -172,7 +172,7 @@ pub(super) struct ConnectionTask<S: Runtime> {
     pub(super) connection: Arc<Connection>,
     pub(super) address: SocketAddr,
     pub(super) origin: Origin,
-    /// The other end, once it has said hello.
+    /// The other end, once its hello has arrived.
     pub(super) peer: Option<Peer>,
     pub(super) window: Window,
 }
@@ -195,7 +195,7 @@ impl<S: Runtime> ConnectionTask<S> {
         let connection = self.connection.clone();
         let mut writing = pin!(write_until_closed(&connection, writer));
         let mut reading = pin!(self.read_until_over(reader, read_buffer));
-        // What was accepted may need acknowledgements to leave, so that reading goes on meanwhile.
+        // Reading continues during a close: queued frames may need acknowledgements to leave.
         let late = async {
             let ending = connection.link.on_ending();
             if connection.link.is_open() {
@@ -205,7 +205,7 @@ impl<S: Runtime> ConnectionTask<S> {
             Ok(Ok(()))
         };
         let read = async {
-            // Our hello leaves before theirs is judged, so that both ends learn of a mismatch.
+            // Our hello leaves before theirs is checked, so that both ends learn of a mismatch.
             yield_now().await;
             Err(reading.as_mut().await)
         };
@@ -213,12 +213,12 @@ impl<S: Runtime> ConnectionTask<S> {
         let end = match or(read, or(written, late)).await {
             Ok(Ok(())) => {
                 if connection.link.has_sent_goodbye() {
-                    let _last_words = context.runtime.within(GOODBYE_TIMEOUT / 2, reading).await;
+                    let _last_bytes = context.runtime.within(GOODBYE_TIMEOUT / 2, reading).await;
                 }
                 return ConnectionEnd::Local;
             }
             Ok(Err(error)) => {
-                // The peer has closed the socket: its last words may still be there.
+                // The peer has closed the socket: its last bytes may still be unread.
                 let last = context.runtime.within(GOODBYE_TIMEOUT, reading).await;
                 return last.unwrap_or(ConnectionEnd::Socket(error));
             }
@@ -228,7 +228,7 @@ impl<S: Runtime> ConnectionTask<S> {
             Err(end) if connection.link.is_cut() => return end,
             Err(end) => end,
         };
-        // Whatever ended it, an alert or a goodbye may tell the peer.
+        // Whatever ended it, an alert or a goodbye may still reach the peer.
         connection.close();
         let _too_late = context.runtime.within(GOODBYE_TIMEOUT, writing).await;
         end
@@ -244,7 +244,7 @@ impl<S: Runtime> ConnectionTask<S> {
         let connection = self.connection.clone();
         let mut changed = connection.link.changed.listen();
         let mut received = Received::default();
-        // The last flight of the handshake may have brought frames along.
+        // The last flight of the handshake may have carried frames.
         let taken = self.connection.receive(read_buffer.bytes(), &mut received);
         read_buffer.consume(taken);
         loop {
@@ -267,7 +267,7 @@ impl<S: Runtime> ConnectionTask<S> {
             };
             match or(read, or(due, notified)).await {
                 Woken::Read(Ok(0)) => {
-                    // A peer that closes says so before.
+                    // An orderly close begins with a goodbye or a TLS alert.
                     let error = io::ErrorKind::UnexpectedEof;
                     return ConnectionEnd::Socket(error.into());
                 }
@@ -346,7 +346,7 @@ impl<S: Runtime> ConnectionTask<S> {
                 message: self.without_forbidden_nodes(message),
                 _marker: self.window.admit(len).await,
             },
-            // Of a later version. Who sent it lives without an answer.
+            // A message type of a later version. Its sender copes without an answer.
             ConnectionEvent::Node(Err(DecodeError::UnknownType { .. }), _) => return None,
             ConnectionEvent::Node(Err(error), _) => {
                 return Some(ConnectionEnd::Refused(PeerRefusal::Undecodable(error)));
@@ -359,7 +359,7 @@ impl<S: Runtime> ConnectionTask<S> {
             }
             ConnectionEvent::Ended(end) => {
                 if matches!(end, ConnectionEnd::Refused(PeerRefusal::Forbidden { .. })) {
-                    // What is dropped must not be acknowledged.
+                    // The dropped messages must not be acknowledged.
                     self.connection.cut();
                 }
                 return Some(end);

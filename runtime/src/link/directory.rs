@@ -22,7 +22,7 @@ pub(crate) struct Directory {
 #[derive(Debug, Default)]
 struct Peers {
     by_node: BTreeMap<NodeId, Arc<Peer>>,
-    /// What forgotten peers have counted, so that no counter of the node decreases.
+    /// The counters of forgotten peers, so that no counter of the node decreases.
     forgotten: Totals,
     /// The highest id of a session with a forgotten peer.
     last_session: u64,
@@ -70,7 +70,8 @@ impl Directory {
     /// node can connect again.
     ///
     /// Each connection, sender, stream, unread message and unanswered request holds the peer. If
-    /// only the directory and the caller do, nobody else can get it while the directory is locked.
+    /// only the directory and the caller do, no other task can get it while the directory is
+    /// locked.
     pub(super) fn forget(&self, peer: &Arc<Peer>, on_forgotten: impl FnOnce()) -> bool {
         let mut peers = self.lock();
         if Arc::strong_count(peer) > 2 || peer.deadline().is_some() {
@@ -87,7 +88,7 @@ impl Directory {
         self.lock().by_node.values().cloned().collect()
     }
 
-    /// Fails all that waits for any peer, because this node has ended.
+    /// Fails the waiters of all peers, because this node has ended.
     pub(crate) fn fail_all(&self) {
         for peer in self.all() {
             peer.fail();

@@ -2,7 +2,7 @@
 //! permissions.
 //!
 //! Such a connection has a session of its own, which ends with it. Each request begins with a byte
-//! that says who answers: the host, or the node itself. A request to the node is a
+//! that selects its handler: the host, or the node itself. A request to the node is a
 //! [`Command`](quorate_core::node::Command) and its reply the result, both encoded as between
 //! nodes.
 //!
@@ -39,12 +39,12 @@ pub(crate) const RECORDINGS: &str = "/recordings";
 #[non_exhaustive]
 pub enum Operation<'a> {
     /// Send messages and requests to the host. This is checked when a connection begins, at a
-    /// reload and once a minute, not for each message. A changed answer ends the connection.
+    /// reload and once a minute, not for each message. If the result changes, the connection ends.
     Send,
     /// Give the node a command. Commands for a replicated state come as a proposal of
     /// `control::Command::Machine`, which names the state.
     Command(&'a Command),
-    /// Ask this replicated state questions. `Command::ConfirmRead` must be allowed, too.
+    /// Query this replicated state. `Command::ConfirmRead` must be allowed, too.
     Ask(&'a MachineName),
     /// Read a page, as the node answers it over HTTP, or its recordings. The path includes its
     /// query, as in `/cluster?links=false`.
@@ -73,7 +73,7 @@ pub(crate) struct External {
     pub(crate) holder: Arc<Holder>,
     /// Why it may not send to our host.
     pub(crate) forbidden: Option<PeerRefusal>,
-    /// Commands that are not answered.
+    /// The number of commands that wait for an answer.
     commands: AtomicUsize,
 }
 

@@ -30,8 +30,8 @@ pub(crate) enum ConnectionEvent {
     Node(Result<Message, DecodeError>, usize),
     /// A request of an operator or a client that does not go to the host.
     ExternalRequest(Incoming),
-    /// What the host does not take, because the node stops or the sender is over its quota. It is
-    /// refused outside the locks.
+    /// A message or request that the host does not get, because the node stops or the sender is
+    /// over its quota. It is refused outside the locks.
     Untaken(Incoming),
     Ended(ConnectionEnd),
 }
@@ -41,7 +41,7 @@ pub(crate) enum ConnectionEvent {
 pub(crate) enum ConnectionEnd {
     /// This side closed it.
     Local,
-    /// The peer said goodbye, or closed the socket.
+    /// The peer sent a goodbye, or closed the socket.
     Peer,
     /// The socket failed.
     Socket(io::Error),
@@ -63,7 +63,7 @@ pub(super) fn connection_end(reason: CloseReason) -> ConnectionEnd {
     }
 }
 
-/// What a connection has received, until the locks are released.
+/// Holds the events and messages that a connection has received, until the locks are released.
 #[derive(Default)]
 pub(super) struct Received {
     pub(super) events: Vec<ConnectionEvent>,
@@ -105,7 +105,7 @@ impl PeerState {
         }
         let brings_any = partial > 0 || !received.delivered.is_empty();
         if brings_any && is_exhausted(peer, inbox, &self.reassembly) {
-            // Nothing of it is acknowledged: the senders learn that it is lost.
+            // These messages are not acknowledged: their senders learn that they are lost.
             self.give_up();
             self.has_room = true;
         } else {
@@ -116,7 +116,7 @@ impl PeerState {
         let untaken = received.delivered.drain(..).map(ConnectionEvent::Untaken);
         received.events.extend(untaken);
         // The credit of refused requests goes back here, because the connection's task may end
-        // before it refuses them, while the session goes on.
+        // before it refuses them, while the session continues.
         for event in &received.events {
             if let ConnectionEvent::Untaken(it) = event {
                 self.traffic.session.consume(now, it.priority, it.cost());
@@ -149,8 +149,8 @@ impl PeerState {
     }
 }
 
-/// Whether a sender is over its quota. The unaccepted streams of its ended sessions give way first:
-/// no writer has been told that they were read.
+/// Whether a sender is over its quota. The unaccepted streams of its ended sessions are discarded
+/// first: their writers have no confirmation that they were read.
 fn is_exhausted(peer: &Peer, inbox: &Inbox, reassembly: &Reassembly) -> bool {
     peer.usage().is_exhausted() && {
         inbox.discard_streams(|stream| stream.is_left_over(peer, reassembly.generation));
@@ -268,7 +268,7 @@ impl InboundContext<'_> {
         }
     }
 
-    /// Passed on under the lock: the machines rely on the order.
+    /// Passed on under the lock: the services rely on the order.
     fn on_service(&mut self, body: &[u8]) {
         if let Some(external) = self.peer.external() {
             let reason = PeerRefusal::not_joining(Holder::clone(&external.holder));

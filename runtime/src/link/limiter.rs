@@ -3,14 +3,14 @@
 //! Excess connections are closed before they cost anything. Unknown clients cannot keep members
 //! out:
 //!
-//! * I1: an address from which a node was authenticated has places of its own, up to the limit per
-//!   address. Unknown addresses share `handshakes_max` places.
-//! * I2: when those are taken, a connection from another address takes a place from the address
+//! * I1: an address from which a node was authenticated has its own handshake slots, up to the
+//!   limit per address. Unknown addresses share `handshakes_max` slots.
+//! * I2: when those are taken, a connection from another address takes a slot from the address
 //!   that has most of them, until both have as many. IPv6 networks (/64) are compared first,
 //!   because one host can use any number of their addresses.
-//! * I3: a connection that has waited for [`SILENCE_MAX`] gives way to any newer connection.
+//! * I3: a connection that has waited for [`SILENCE_MAX`] is evicted by any newer connection.
 //!
-//! With 64 places, and three addresses that hold 21 each: a connection from a fourth address ends
+//! With 64 slots, and three addresses that hold 21 each: a connection from a fourth address ends
 //! the oldest of them and is served.
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use quorate_core::transport::Config;
 
 use crate::peer_refusal::PeerRefusal;
 
-/// A handshake takes milliseconds, or a few round trips. A slower connection gives way.
+/// A handshake takes milliseconds, or a few round trips. A slower connection may be evicted.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The limits, and what counts against them.
@@ -54,7 +54,7 @@ struct Counts {
 struct Waiting {
     from: IpAddr,
     since: Time,
-    /// Its closing ends the connection.
+    /// Dropping it ends the connection.
     _token: Sender<Infallible>,
 }
 
@@ -76,7 +76,7 @@ impl ConnectionLimiter {
         })
     }
 
-    /// Accepts a connection from an address, or says why not.
+    /// Accepts a connection from an address, or returns why it is refused.
     pub(crate) fn admit(
         self: &Arc<ConnectionLimiter>,
         now: Time,
@@ -144,7 +144,7 @@ impl ConnectionLimiter {
         Ok(())
     }
 
-    /// How many were closed because there were too many.
+    /// How many connections were closed because of these limits.
     pub(crate) fn rejected(&self) -> u64 {
         self.lock().rejected
     }
@@ -158,7 +158,7 @@ impl ConnectionLimiter {
 
     /// A node was authenticated at an address.
     pub(crate) fn on_authenticated(&self, node: NodeId, at: IpAddr, is_dialed: bool) {
-        // An IPv4 address has another form where a socket takes both kinds.
+        // A dual-stack socket reports an IPv4 address in its IPv6-mapped form.
         let at = at.to_canonical();
         let mut counts = self.lock();
         counts.members.insert((node, is_dialed), at);
@@ -167,7 +167,7 @@ impl ConnectionLimiter {
         }
     }
 
-    /// A node is gone, so its address has no places of its own for its sake.
+    /// Forgets a node, so that it no longer gives its addresses their own slots.
     pub(crate) fn forget(&self, node: NodeId) {
         self.lock().members.retain(|(it, _), _| *it != node);
     }
@@ -192,7 +192,7 @@ impl Counts {
         waiting.filter(|(_, it)| !self.addresses[&it.from].is_member)
     }
 
-    /// The oldest connection of the group with most places, if it must give one to `from` (I2).
+    /// The oldest connection of the group with the most slots, if it must give one to `from` (I2).
     fn crowded(&self, from: IpAddr, group: fn(IpAddr) -> IpAddr) -> Option<u64> {
         let mut groups = BTreeMap::new();
         for (nth, it) in self.unknown() {
@@ -220,7 +220,7 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// A place for one accepted connection; given back when dropped.
+/// The slot of one accepted connection; released when dropped.
 #[derive(Debug)]
 pub(crate) struct Permit {
     limiter: Arc<ConnectionLimiter>,

@@ -1,5 +1,4 @@
-//! Another node, across all connections to it: the session, who waits for what, and the connections
-//! there are.
+//! Another node, across all connections to it: the session, its waiters, and the open connections.
 
 mod links;
 mod replies;
@@ -48,13 +47,13 @@ pub(crate) struct Peer {
     _own_bytes: Charge,
     state: Mutex<PeerState>,
     links: Mutex<Links>,
-    /// Something is to be transmitted.
+    /// Wakes the writers: there is something to transmit.
     writable: Event,
-    /// Streams and services may try again what was refused as full.
+    /// Wakes streams and services, to retry submissions that were refused as full.
     room: Event,
     /// The same for the host's messages and requests.
     wakers: SenderWakers,
-    /// The session's timer runs again.
+    /// Wakes the supervisor: the session has an earlier deadline.
     watched: Event,
     taken: [Taken; Priority::ALL.len()],
     taken_step: usize,
@@ -70,7 +69,7 @@ struct Links {
     past: Stats,
 }
 
-/// Bytes that the host has taken and the session does not know of yet.
+/// Bytes that the host has read, not yet reported to the session.
 #[derive(Debug, Default)]
 struct Taken(AtomicUsize);
 
@@ -82,7 +81,7 @@ impl Taken {
     }
 }
 
-/// What is under the peer's lock.
+/// The state under the peer's lock.
 pub(crate) struct PeerState {
     pub(super) traffic: Traffic<Waiter>,
     pub(super) reassembly: Reassembly,
@@ -104,7 +103,7 @@ struct LongService {
     hash: u64,
 }
 
-/// Whom to wake once the lock is released.
+/// The tasks to wake once the lock is released.
 pub(super) struct Woken<'a> {
     peer: &'a Peer,
     replies: bool,
@@ -213,7 +212,7 @@ impl Peer {
         Ok((count, confirmation))
     }
 
-    /// Queues a request of the host; after `deadline` nobody waits for the reply.
+    /// Queues a request of the host; the caller waits for the reply until `deadline`.
     pub(crate) fn send_request(
         self: &Arc<Self>,
         now: Time,
@@ -251,7 +250,8 @@ impl Peer {
     }
 
     /// Queues a message of a service that retransmits by a timer, unless it is long and an equal
-    /// one is still on its way. On a slow link, the copies would leave no room for anything else.
+    /// one is still unacknowledged. On a slow link, the copies would leave no room for anything
+    /// else.
     pub(crate) fn send_service_once(&self, body: &[u8]) -> Result<(), SubmitError> {
         const CLASS: Priority = Priority::High;
         if body.len() <= SHORT_SERVICE_BYTES {
@@ -277,7 +277,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Changes when a session ends, and with it all that was under way.
+    /// Changes whenever a session ends and its pending traffic is lost.
     pub(crate) fn session_generation(&self) -> SessionGeneration {
         self.lock().reassembly.generation
     }
@@ -292,12 +292,12 @@ impl Peer {
         self.lock().traffic.session.plain_bytes_max()
     }
 
-    /// The session whose messages come into the inbox now.
+    /// The session whose messages currently enter the inbox.
     pub(crate) fn delivering(&self) -> SessionGeneration {
         SessionGeneration(self.delivering.load(Ordering::Relaxed))
     }
 
-    /// Messages of this session follow. The caller holds the lock.
+    /// Sets the session whose messages enter the inbox next. The caller holds the lock.
     pub(crate) fn set_delivering(&self, generation: SessionGeneration) {
         self.delivering.store(generation.0, Ordering::Relaxed);
     }
@@ -317,7 +317,7 @@ impl Peer {
         error
     }
 
-    /// Something was given to the session: it may have something to send, and a timer.
+    /// Wakes the writers and the supervisor after a submission, which may have set a timer.
     fn submitted(&self, mut state: MutexGuard<'_, PeerState>) {
         self.watch(&mut state);
         drop(state);
@@ -422,10 +422,10 @@ impl Peer {
         self.wake_all_senders();
     }
 
-    /// Hands a message of `len` bytes over as soon as the queue of its priority has room for it.
+    /// Submits a message of `len` bytes as soon as the queue of its priority has room for it.
     ///
     /// # Errors
-    /// [`SubmitError::Full`] when that queue has taken nothing for `transport.attempts` times
+    /// [`SubmitError::Full`] when that queue has accepted nothing for `transport.attempts` times
     /// `transport.retry_interval`.
     pub(crate) async fn when_taken<T>(
         self: &Arc<Self>,
@@ -449,7 +449,7 @@ impl Peer {
         attempts.await
     }
 
-    /// Hands something over, as soon as there is room for it.
+    /// Calls `submit` until it finds room, and waits for room in between.
     pub(crate) async fn when_room<T>(
         self: &Arc<Self>,
         mut submit: impl FnMut() -> Result<T, SubmitError>,
@@ -484,12 +484,12 @@ impl Peer {
         }
     }
 
-    /// This node stops: the last goodbye says what it has not taken.
+    /// This node stops: its last goodbye lets the peer know which messages were not delivered.
     pub(crate) fn stop(&self) {
         self.lock().traffic.session.stop();
     }
 
-    /// The node is over: everyone who waits learns that nothing will come.
+    /// The node has stopped: fails all waiters, and refuses further sends.
     pub(crate) fn fail(&self) {
         let mut state = self.lock();
         state.is_over = true;
@@ -506,7 +506,7 @@ impl Peer {
 }
 
 impl PeerState {
-    /// Whom to wake after something was received.
+    /// The tasks to wake after something was received.
     pub(super) fn woken<'a>(&mut self, peer: &'a Peer) -> Woken<'a> {
         Woken {
             peer,
@@ -521,7 +521,7 @@ impl PeerState {
         self.traffic.tick(now, sink)
     }
 
-    /// Ends the session, and all that is under way in it.
+    /// Ends the session, and fails its pending sends.
     pub(super) fn give_up(&mut self) {
         let sink = &mut settle(&mut self.reassembly, &mut self.has_room);
         self.traffic.give_up(sink);

@@ -25,7 +25,7 @@ impl Default for ReadBuffer {
 }
 
 impl ReadBuffer {
-    /// What has arrived and was not consumed.
+    /// The received bytes that are not consumed yet.
     pub(super) fn bytes(&mut self) -> &mut [u8] {
         &mut self.bytes[..self.len]
     }
@@ -36,7 +36,7 @@ impl ReadBuffer {
         self.len -= count;
     }
 
-    /// Room for more.
+    /// The free space for the next read.
     pub(super) fn room(&mut self) -> &mut [u8] {
         let end = self.len + self.read_bytes;
         if self.bytes.len() < end {

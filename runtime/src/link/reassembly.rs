@@ -17,13 +17,14 @@ pub(crate) struct SessionGeneration(pub(crate) u64);
 pub(super) struct Reassembly {
     pub(super) generation: SessionGeneration,
     pub(super) streams: BTreeMap<u16, InboundStream>,
-    /// Bytes of streams that nobody has to take.
+    /// Stream bytes to report as consumed without waiting for the host.
     pub(super) consumed: Vec<(u16, usize)>,
     /// Streams that there is no room for.
     pub(super) refused: Vec<u16>,
-    /// For parts of messages in the session.
+    /// The charge for the session's partly received messages.
     pub(super) partial: Option<Charge>,
-    /// For the session's unacknowledged frames, from the opening of a stream until there are none.
+    /// The charge for the session's unacknowledged frames, from the opening of a stream until there
+    /// are none.
     pub(super) frames: Option<Charge>,
 }
 
@@ -31,7 +32,7 @@ pub(super) struct Reassembly {
 pub(super) enum InboundStream {
     /// The host reads it.
     Stream(async_channel::Sender<Chunk>),
-    /// A message too long for one frame: it is reassembled here.
+    /// A message longer than `plain_bytes_max`: it is reassembled here.
     Message {
         priority: Priority,
         room: Reserved,
@@ -40,7 +41,7 @@ pub(super) enum InboundStream {
 }
 
 impl Reassembly {
-    /// The session is over.
+    /// Discards the state of a session that has ended, and starts the next generation.
     pub(super) fn lose(&mut self) {
         let generation = SessionGeneration(self.generation.0 + 1);
         *self = Reassembly {
@@ -50,10 +51,10 @@ impl Reassembly {
     }
 }
 
-/// What arrives of a stream.
+/// A received piece of a stream, or its end.
 #[derive(Debug)]
 pub(crate) enum Chunk {
-    /// The charge is what they cost in flow control.
+    /// The charge is the flow-control cost of the bytes.
     Bytes {
         bytes: Payload,
         charge: Charge,

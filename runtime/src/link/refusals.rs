@@ -1,7 +1,7 @@
-//! Which refused connections are reported: a burst of them must not become a burst of reports, in
-//! which subscribers miss what matters.
+//! Rate-limits the reports of refused connections, so that a burst of refusals does not make
+//! subscribers miss important events.
 //!
-//! Of one kind from one address, one a second is reported, with the number of those that were not.
+//! For each kind and address, one refusal a second is reported, with the number of suppressed ones.
 //! At most [`RECENT_MAX`] are reported in a second. All are counted.
 
 use std::mem::{Discriminant, discriminant};
@@ -15,12 +15,12 @@ use quorate_core::time::Time;
 use crate::holder::Holder;
 use crate::peer_refusal::PeerRefusal;
 
-/// Between two reports of one kind and address.
+/// Minimum time between two reports of one kind and address.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Kinds and addresses in one such time.
+/// Maximum number of pairs of kind and address reported in one interval.
 const RECENT_MAX: usize = 32;
 /// A refusal by a later generation counts for this long. With the default rejoin intervals the
-/// node dials again sooner, so a true one is repeated.
+/// node dials again sooner, so a genuine refusal is repeated in time.
 const SUPERSEDED_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -52,12 +52,12 @@ struct Recent {
     from: IpAddr,
     kind: Kind,
     reported: Time,
-    /// Refused since.
+    /// Refusals suppressed since the last report.
     repeats: u64,
 }
 
 impl Refusals {
-    /// Counts a refusal. If it is to be reported: how many like it were not.
+    /// Counts a refusal. If it should be reported, returns how many like it were suppressed.
     pub(crate) fn add(&self, now: Time, from: IpAddr, reason: &PeerRefusal) -> Option<u64> {
         let mut state = self.lock();
         state.count += 1;
@@ -90,7 +90,7 @@ impl Refusals {
         Some(0)
     }
 
-    /// Describes that a peer belongs to a later generation of the cluster, if one has said so.
+    /// Returns a warning if a peer has recently reported a later generation of the cluster.
     pub(crate) fn superseded(&self, now: Time) -> Option<String> {
         (now < self.lock().superseded_until).then(|| {
             "a peer says that the cluster was recovered, and that this node has a log from before \
@@ -100,7 +100,7 @@ impl Refusals {
         })
     }
 
-    /// All of them.
+    /// The number of all refusals, reported or not.
     pub(crate) fn count(&self) -> u64 {
         self.lock().count
     }

@@ -64,7 +64,7 @@ impl Registry {
     }
 }
 
-/// Ends a connection with the node; the other end learns what was not taken.
+/// Ends a connection as the node stops; the peer learns which messages were not delivered.
 fn say_goodbye(connection: &Connection) {
     connection.peer().stop();
     connection.close();

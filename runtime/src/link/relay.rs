@@ -1,4 +1,4 @@
-//! Connections that a third node forwards, for two that cannot reach each other.
+//! Connections that a third node forwards, for two nodes that cannot reach each other.
 //!
 //! The caller connects to the relay, names the node it wants, and then speaks with that node as
 //! over any other connection: mutual TLS, hello, frames. The relay moves bytes that it can neither
@@ -9,19 +9,21 @@
 //! ```
 //!
 //! These 13 bytes come before the first TLS record, which begins with another byte. They are a hint
-//! and protect nothing: who is at the other end is known from its certificate alone.
+//! and protect nothing: only the certificate identifies the other end.
 //!
-//! A relay cannot authenticate the caller, so it goes by addresses:
+//! A relay cannot authenticate the caller, so it relies on addresses:
 //!
 //! * I1: it forwards from a host where a live member has authenticated, and ends the connection
-//!   when that is no longer so. A removed node keeps none, unless a live member shares its host.
+//!   when that is no longer so. A removed node loses its relayed connections, unless a live member
+//!   shares its host.
 //! * I2: it forwards only to a host where the target has authenticated. Otherwise a member could
 //!   announce the address of any service and send bytes to it.
 //! * I3: it forwards at most [`RELAYED_MAX`] connections, and [`RELAYED_PER_ROUTE_MAX`] from one
-//!   host to one node. They count against the relay's address there, which needs room for its own.
+//!   host to one node. At the target they count against the relay's address, which needs room for
+//!   the relay's own connections.
 //!
-//! It accepts none while it leaves the cluster. While it drains, it forwards only for nodes that
-//! have no direct route.
+//! A relay accepts no such connection while it leaves the cluster. While it drains, it forwards
+//! only for nodes that have no direct route.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -141,7 +143,7 @@ impl Drop for Relayed<'_> {
     }
 }
 
-/// The address of the target, if it is a live member, and the caller's host has one, too (I1).
+/// The address of the target, if it is a live member and the caller's host has a live member (I1).
 fn target_of<S: Runtime>(context: &NodeContext<S>, (from, to): Route) -> Option<SocketAddr> {
     let view = context.published.view()?;
     let mut live = view.members.iter().filter(|it| it.state.is_live());
@@ -194,7 +196,7 @@ pub(super) async fn forward<S: Runtime>(
         Err(io::ErrorKind::PermissionDenied.into())
     };
     // Both directions end by themselves: a socket that is closed with unread bytes resets the
-    // connection, and the last words on their way there are lost.
+    // connection, and the last bytes in flight are lost.
     let forwarded = or(try_zip(there, back), revoked);
     let _ended = context.tasks.until_stopped(forwarded).await;
 }

@@ -26,11 +26,11 @@ pub(crate) enum Answered {
     Late,
     /// It has not reached the other node, and never will.
     Undelivered,
-    /// The requester may not ask that.
+    /// The requester lacks the right for this request.
     Forbidden(String),
 }
 
-/// The first byte of a reply's body. Behind [`REPLY`] stand a [`Report`] in four bytes and the
+/// The first byte of a reply's body. [`REPLY`] is followed by a [`Report`] in four bytes and the
 /// host's payload.
 const REPLY: u8 = 0;
 const BUSY: u8 = 1;
@@ -97,14 +97,14 @@ impl Answered {
     }
 }
 
-/// Who waits for the end of a send. If its session is over, most learn that by the end of their
-/// channel.
+/// A caller that waits for the outcome of a send. If the outcome is unknown, its channel closes
+/// without a value.
 #[derive(Debug)]
 pub(super) enum Waiter {
-    /// For the other host to have all messages up to one, or to have read a stream.
+    /// Waits until the other host has a message and all before it, or has read a stream.
     Confirmation(Sender<Outcome<'static>>),
     Reply(Sender<Answered>),
-    /// For the acknowledgement of a reply, which counts against its requester until then.
+    /// Waits for the acknowledgement of a reply, which counts against its requester until then.
     Acknowledgement(Charge),
 }
 
@@ -138,7 +138,7 @@ pub(crate) struct Confirmation {
 }
 
 impl Confirmation {
-    /// A confirmation for what is sent now, and the waiter that completes it.
+    /// A confirmation for a send that starts now, and the waiter that completes it.
     pub(super) fn new(now: Time, target: NodeId) -> (Confirmation, Waiter) {
         let (sender, outcome) = channel();
         let confirmation = Confirmation {
@@ -149,7 +149,7 @@ impl Confirmation {
         (confirmation, Waiter::Confirmation(sender))
     }
 
-    /// Polls for the result. `now` is asked only to report a timeout.
+    /// Polls for the result. `now` is called only to report a timeout.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,

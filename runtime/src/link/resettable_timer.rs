@@ -1,7 +1,7 @@
 //! A timer whose deadline can move.
 //!
-//! A deadline that only moves further away keeps the timer it has: setting one anew for each piece
-//! that arrives costs more than the piece does on some runtimes.
+//! A deadline that moves later keeps its running timer. On some runtimes, setting a new timer for
+//! each read costs more than handling the read.
 
 use std::future::{Future, pending};
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use quorate_core::time::Time;
 
 use crate::runtime::Runtime;
 
-/// A timer of a runtime, set when it must be.
+/// A runtime timer that is replaced only when it fires or the deadline moves earlier.
 pub(crate) struct ResettableTimer<'a, S: Runtime> {
     runtime: &'a S,
     timer: Option<(Time, Timer<'a>)>,

@@ -17,9 +17,9 @@ pub(crate) struct SecureLink {
     id: LinkId,
     relay: Option<Relay>,
     state: Mutex<State>,
-    /// The stage is `Open`, for those who do not want to wait for the lock.
+    /// The stage is `Open`, readable without the lock.
     pub(super) is_open: AtomicBool,
-    /// The connection is to end.
+    /// Notified when the connection begins to close, or is cut.
     pub(super) ending: Event,
     /// Wakes the reader: the stage has changed, or a timer is due before [`State::watched`].
     pub(super) changed: Event,
@@ -40,12 +40,12 @@ pub(super) struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Open,
-    /// What is queued and a goodbye still go out.
+    /// The queued frames and a goodbye are still sent.
     Closing,
-    /// The goodbye is out. What the other end still sends is read and dropped: if the socket were
-    /// closed before, the system might throw away what is on its way there.
+    /// The goodbye was sent. Further incoming bytes are read and dropped: closing the socket
+    /// earlier could reset the connection and discard bytes that the peer has not received yet.
     GoodbyeSent,
-    /// Nothing goes out.
+    /// Nothing more is sent.
     Cut,
 }
 
@@ -78,7 +78,7 @@ impl SecureLink {
         self.id
     }
 
-    /// Who forwards the bytes, if anybody does.
+    /// The relay that forwards the bytes, if any.
     pub(crate) fn relay(&self) -> Option<Relay> {
         self.relay
     }
@@ -92,7 +92,7 @@ impl SecureLink {
         self.is_open.store(false, Ordering::Release);
     }
 
-    /// What acknowledgements said of the path since the last call.
+    /// The path as measured from acknowledgements since the last call.
     pub(crate) fn take_measurement(&self) -> Option<PathMeasurement> {
         self.lock().link.take_measurement()
     }
@@ -113,7 +113,8 @@ impl SecureLink {
         self.lock().stage == Stage::Cut
     }
 
-    /// When the reader ticks next, unless `changed` is notified before. It ends after a cut.
+    /// When the reader ticks next, unless `changed` is notified before. Returns `Break` after a
+    /// cut.
     pub(super) fn deadline_unless_cut(&self) -> ControlFlow<(), Option<Time>> {
         let mut state = self.lock();
         if state.stage == Stage::Cut {

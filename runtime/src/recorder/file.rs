@@ -69,7 +69,7 @@ pub(super) struct Gathered {
 }
 
 const SUFFIX: &str = ".recording";
-/// Kept free for the frame that says why a recording ends.
+/// Bytes reserved for the frame that records why a recording ends.
 const END_BYTES: u64 = 64;
 /// A recording that covers less time may be part of a restart loop.
 const LONG_BOOT: Duration = Duration::from_secs(60);
@@ -104,14 +104,14 @@ impl RecordingFile {
         let len = bytes.len() as u64;
         if len + END_BYTES > recording.bytes_max {
             let message = format!(
-                "the start alone, with the log as it stands, has {len} bytes; recorder.bytes_max \
+                "the start alone, including the current log, has {len} bytes; recorder.bytes_max \
                  is {}",
                 recording.bytes_max
             );
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
         }
         let node = start.config.node;
-        // A recording holds what registers hold.
+        // The directory is private, because a recording contains register values.
         private::create_directory(&recording.directory)?;
         let number = make_room(recording, node)?;
         if !leaves_free_space(&recording.directory, len) {
@@ -179,8 +179,8 @@ pub fn recordings(directory: &Path) -> io::Result<Vec<PathBuf>> {
         .collect())
 }
 
-/// What `/recordings` shows an operator: a line with name and length for each recording of the
-/// node; with `/NAME/OFFSET`, up to `max` bytes of that one, and none at its end. Blocks.
+/// Serves `/recordings`: one line with the name and length of each recording of the node. With
+/// `/NAME/OFFSET`, returns up to `max` bytes of that recording, and none at its end. Blocks.
 pub(crate) fn read_piece(
     directory: &Path,
     node: NodeId,
@@ -201,7 +201,7 @@ pub(crate) fn read_piece(
         }
         return Ok(lines.into_bytes());
     };
-    // Only what is listed is read, whatever the name says.
+    // Only listed recordings are read, so the name cannot select another file.
     let mut found = recorded_boots.iter().map(|recorded| &recorded.path);
     let found = found.find(|path| name(path).as_deref() == Some(wanted));
     let found =
@@ -242,7 +242,7 @@ fn parse(name: &str) -> Option<(u64, u64)> {
     Some((node.parse().ok()?, number.parse().ok()?))
 }
 
-/// Deletes a node's oldest recordings until one more keeps both bounds; returns its number.
+/// Deletes a node's oldest recordings until a new one fits both limits; returns its number.
 fn make_room(recording: &Recording, node: NodeId) -> io::Result<u64> {
     let mut recorded_boots = recorded_boots(&recording.directory)?;
     recorded_boots.retain(|recorded| recorded.node == node.0);

@@ -37,7 +37,7 @@ fn in_directory(directory: &Path, recordings_max: u32) -> Recording {
     }
 }
 
-/// A recorder whose queue nobody takes from.
+/// A recorder without a task that reads its queue.
 fn stuck(start: &Start) -> (Recorder, Receiver<Batch>) {
     let (queue, batches) = async_channel::unbounded();
     let active = ActiveRecording {
@@ -78,7 +78,7 @@ fn big(bytes: usize) -> Event {
     Event::Command { ticket, command }
 }
 
-/// Writes what waits in the queue, all of it together, as the task does.
+/// Writes all queued batches together, as the task does.
 fn play(recording_file: &mut RecordingFile, batches: &Receiver<Batch>) -> Option<End> {
     let mut gathered = Gathered::default();
     while let Ok(batch) = batches.try_recv() {
@@ -158,7 +158,7 @@ fn recordings_are_for_their_owner_alone() {
 }
 
 #[test]
-fn a_full_recording_says_so_and_keeps_its_bound() {
+fn full_recording_ends_with_its_reason_within_bytes_max() {
     let directory = tempfile::tempdir().expect("a directory");
     let start = start(1);
     let mut recording_file =
@@ -186,7 +186,7 @@ fn a_full_recording_says_so_and_keeps_its_bound() {
         taken - 1,
         "all but the one that did not fit"
     );
-    // The task is gone, and the recorder rests.
+    // The task is gone, so the recorder becomes inactive.
     drop(batches);
     step(&mut recorder, &mut node, taken + 1, Event::Tick);
     recorder.flush();

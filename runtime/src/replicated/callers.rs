@@ -1,4 +1,4 @@
-//! Callers of a replicated state, who wait for the driver.
+//! The caller side of a replicated state: notifying the driver and waiting for its answer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,16 +16,16 @@ use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 use crate::yielding::yield_now;
 
-/// A read waits this long for a leader that confirms it ...
+/// How long a read waits for a leader to confirm it.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
-/// ... and asks again after each of these pauses.
+/// The pause between two attempts to confirm a read.
 const READ_AGAIN: Duration = Duration::from_millis(20);
 /// While a state is fetched or hangs, its queue keeps the reads of callers that have given up.
 const QUEUED_READS_MAX: usize = 1 << 17;
 
 impl Slot {
-    /// Waits until what the host reads holds everything that was acknowledged before this call;
-    /// also for a leader, at most `leaderless` or else [`LEADERLESS_MAX`].
+    /// Waits until the state includes every command acknowledged before this call. Without a
+    /// leader, it retries for `leaderless`, or by default for [`LEADERLESS_MAX`].
     pub(super) async fn confirm_read<S: Runtime>(
         self: &Arc<Self>,
         context: &Arc<NodeContext<S>>,
@@ -50,13 +50,14 @@ impl Slot {
         }
     }
 
-    /// Tells the driver that callers wait.
+    /// Notifies the driver that callers are waiting.
     pub(super) fn announce<S: Runtime>(self: &Arc<Self>, context: &Arc<NodeContext<S>>) {
         let (mailbox, slot) = (context.mailbox.clone(), self.clone());
         match mailbox.try_send(DriverEvent::Machine(Call::Waiting(slot.clone()))) {
             Ok(()) => {}
             Err(TrySendError::Closed(_)) => slot.close(),
-            // Not in the caller's task: it may give up, and others rely on this.
+            // Send from a separate task: this caller may give up, and other callers rely on the
+            // notification.
             Err(TrySendError::Full(call)) => context.tasks.spawn(async move {
                 if mailbox.send(call).await.is_err() {
                     slot.close();

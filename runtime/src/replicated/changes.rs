@@ -50,7 +50,7 @@ impl Stream for Changes {
                 return Poll::Ready(None);
             }
             match this.listener.as_mut() {
-                // The next round checks again: a change just before this line notifies nobody.
+                // Check again after registering: a change just before this line wakes no listener.
                 None => this.listener = Some(this.slot.listen()),
                 Some(listener) => {
                     ready!(Pin::new(listener).poll(cx));

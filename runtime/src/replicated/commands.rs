@@ -1,4 +1,4 @@
-//! Commands that go into the log together: those that come while earlier ones are on their way.
+//! Batching: commands that arrive while earlier ones are in flight share one log entry.
 //!
 //! An example: 64 tasks call `apply` at once. The first command is proposed alone. The other 63
 //! gather meanwhile and become one entry: they share its record, its messages and its sync. Each
@@ -24,15 +24,16 @@ use serde::de::DeserializeOwned;
 use super::pace::{Pace, Sent, cost_of};
 use crate::error::Error;
 
-/// Bytes of commands that may wait.
+/// The maximum size of the queued commands, in bytes.
 const BYTES_MAX: usize = 64 << 20;
-/// What a caller adds to that. Otherwise millions of short commands could wait.
+/// The overhead that each caller counts towards that limit. Otherwise millions of short commands
+/// could wait.
 const CALLER_BYTES: usize = 128;
-/// Bytes of the commands of one entry. An external client sends them with the name of the state, in
-/// one message.
+/// The maximum size of the commands of one entry, in bytes. An external client sends them with the
+/// name of the state, in one message.
 pub(super) const COMMANDS_MAX: usize = MACHINE_COMMAND_MAX - 256;
 
-/// Gets the reply to a command.
+/// Delivers the reply to a command.
 pub(crate) type CommandWaiter = oneshot::Sender<Result<Reply, Error>>;
 
 /// A caller that waits for the reply to a command.
@@ -52,7 +53,7 @@ impl Caller {
         }
     }
 
-    /// Sends the caller an error, and returns that too.
+    /// Sends the error to the caller, and also returns it.
     pub(super) fn refuse(self, error: Error) -> Error {
         let _caller_gone = self.waiter.send(Err(error.clone()));
         error
@@ -63,7 +64,7 @@ impl Caller {
     }
 }
 
-/// The reply to a command, among those to its entry.
+/// The reply to one command, as a range of the replies to its entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Reply {
     all: Payload,
@@ -82,7 +83,7 @@ impl Reply {
     }
 }
 
-/// What decides whether the commands of an entry take effect.
+/// The conditions under which the commands of an entry take effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Conditions {
     pub(super) request: Option<(ClientId, RequestId)>,
@@ -155,9 +156,9 @@ pub(crate) fn answer(waiters: Vec<CommandWaiter>, replies: Result<Payload, Error
 /// Whether an entry gains anything by waiting for earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ready {
-    /// More commands like its own may come meanwhile.
+    /// More commands with the same conditions may still join it.
     Gathering,
-    /// It has a request id, or other conditions than the command behind it.
+    /// It has a request id, or the next command has different conditions.
     Complete,
 }
 
@@ -170,8 +171,8 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    /// Adds a command of at most [`COMMANDS_MAX`] bytes with its head. It shares an entry with
-    /// earlier ones if that stays within `batch_max` bytes.
+    /// Adds a command of at most [`COMMANDS_MAX`] bytes, including its header. It shares an entry
+    /// with earlier ones if that stays within `batch_max` bytes.
     pub(crate) fn add(
         &mut self,
         conditions: &Conditions,
@@ -202,8 +203,8 @@ impl Waiting {
         Ok(())
     }
 
-    /// Puts refused commands back at the front, as two entries. Repeated, this isolates the command
-    /// that was the reason.
+    /// Puts refused commands back at the front, as two entries. Repeating this isolates the command
+    /// that caused the refusal.
     pub(crate) fn retry_in_halves(
         &mut self,
         conditions: &Conditions,
@@ -270,7 +271,7 @@ impl Waiting {
         None
     }
 
-    /// The kind of the next entry, if one waits and the pace lets it go.
+    /// The kind of the next entry, if one is queued and the pacer allows sending it.
     pub(super) fn ready(&self) -> Option<Ready> {
         let first = self.entries.front().filter(|_| !self.pace.is_full())?;
         let second = self.entries.get(1).unwrap_or(first);

@@ -1,4 +1,4 @@
-//! A bound on how deep a command or a question of the host is nested.
+//! Limits the nesting depth of the host's commands and questions.
 //!
 //! Serde recurses once for each level of a value, and bincode limits only bytes. With a recursive
 //! type such as `struct List(Option<Box<List>>)`, each byte is another level, and a few kilobytes
@@ -31,7 +31,8 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Shallow<T> {
 }
 
 /// Whether bytes fail as a [`Shallow<T>`] because of their depth. The codec drops serde's message,
-/// and a decoding without the bound could overflow the stack, so this looks from inside a decoding.
+/// and a decoding without the bound could overflow the stack, so this inspects the error from
+/// inside a `Deserialize` implementation.
 pub(super) fn is_too_deep<T: DeserializeOwned>(bytes: &[u8]) -> bool {
     struct TooDeep<T>(PhantomData<T>);
 
@@ -48,8 +49,8 @@ pub(super) fn is_too_deep<T: DeserializeOwned>(bytes: &[u8]) -> bool {
     matches!(decoded, Ok(_) | Err(DecodeError::Trailing { .. }))
 }
 
-/// One of serde's decoders, visitors or accessors, and how many levels are left. It wraps all of
-/// them that it passes on, so the count follows the recursion.
+/// One of serde's decoders, visitors or accessors, and how many levels are left. It wraps each one
+/// that it passes on, so the count follows the recursion.
 struct Counted<T>(T, u8);
 
 /// Forwards methods that visit a value without parts, which needs no count.

@@ -1,5 +1,5 @@
-//! The driver's part in the state machines of the host: what their callers want becomes commands of
-//! the node, and the node's work for them goes to their tasks, once for each round of steps.
+//! The driver side of the host's state machines. It turns their callers' requests into commands of
+//! the node, and passes the node's work to their tasks once per round of steps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use super::slot::{ReadWaiter, Slot, Slots, Work};
 /// Bytes of commands that fit an entry under the lowest `transport.message_bytes_max`.
 const ALWAYS_FITS_BYTES: usize = 16 << 10;
 
-/// What a state machine and its callers ask of the driver.
+/// A request to the driver from a state machine or its callers.
 pub(crate) enum Call {
-    /// Callers wait.
+    /// The slot has queued commands or reads.
     Waiting(Arc<Slot>),
-    /// Queue a command with a request id, unless it is a retry. In the queue, a retry could outlast
-    /// the memory of its first try, and its quick answer would mislead the pace.
+    /// Queue a command with a request id, unless it is a retry. While a retry is queued, the
+    /// cluster could forget its first attempt. Its quick answer would also mislead the pacer.
     Numbered {
         slot: Arc<Slot>,
         request: (ClientId, RequestId),
@@ -32,48 +32,49 @@ pub(crate) enum Call {
         data: Vec<u8>,
         caller: Caller,
     },
-    /// Propose this at once: a client has gathered and paced these commands.
+    /// Propose this at once: a client has already batched and paced these commands.
     Propose {
         slot: Arc<Slot>,
         request: (ClientId, RequestId),
         command: MachineCommand,
         waiter: CommandWaiter,
     },
-    /// If this node leads, let the others compare their replies.
+    /// If this node leads, propose the checksum so that the other nodes compare their replies.
     Check(Arc<Slot>, Checksum),
 }
 
-/// Who waits for an answer of the node.
+/// The callers that wait for an answer from the node.
 pub(crate) enum MachineWaiter {
-    /// The callers of an entry that gathered, and their commands.
+    /// The callers of a batch, and their commands.
     Gathered(Arc<Slot>, Conditions, Payload, Vec<Caller>, Sent),
     Alone(Arc<Slot>, CommandWaiter),
     Reads(Arc<Slot>, Vec<ReadWaiter>),
     Nobody,
 }
 
-/// A machine, as far as the driver is concerned.
+/// The driver's state for one state machine.
 struct MachineState {
     slot: Arc<Slot>,
-    /// For its task, from this round.
+    /// The work collected for its task in this round.
     work: Vec<Work>,
     /// Undecided entries that this node paces.
     entries_in_flight: usize,
-    /// Those of them that have no request id.
+    /// How many of those entries have no request id.
     batches_in_flight: usize,
-    /// The commands of the entry that was proposed last; 0 if it cannot be split.
+    /// The size of the commands in the last proposed entry; 0 if it cannot be split.
     last_bytes: usize,
-    /// The most that the leader is known to take. Its limit may be lower than this node's.
+    /// The largest size that the leader is known to accept. Its limit may be lower than this
+    /// node's.
     fits_bytes: usize,
-    /// A confirmation of reads is on its way: later reads wait for the next one.
+    /// A read confirmation is in flight: later reads wait for the next one.
     is_confirming: bool,
 }
 
-/// The driver's part.
+/// The driver's state for all state machines.
 pub(crate) struct Machines {
     proposals_max: usize,
     all: BTreeMap<MachineName, MachineState>,
-    /// Those whose callers may have to be served now.
+    /// The slots whose callers may have to be served now.
     served: Vec<Arc<Slot>>,
 }
 
@@ -86,7 +87,7 @@ impl Machines {
         }
     }
 
-    /// Work of the log.
+    /// Collects work from the log for the state machines that it concerns.
     pub(crate) fn add(&mut self, slots: &Slots, work: MachineWork) {
         match work {
             MachineWork::Apply {
@@ -195,7 +196,7 @@ impl Machines {
         !self.served.is_empty()
     }
 
-    /// The next command for callers that wait.
+    /// Returns the next node command on behalf of waiting callers.
     pub(crate) fn next(&mut self, now: Time) -> Option<(Command, MachineWaiter)> {
         while let Some(slot) = self.served.last().cloned() {
             let entries_max = self.entries_max(&slot);
@@ -227,7 +228,7 @@ impl Machines {
                     return Some((Command::ConfirmRead, MachineWaiter::Reads(slot, reads)));
                 }
             }
-            // A caller may have come since: then it has told nobody.
+            // A caller that arrived in the meantime has not notified the driver.
             let ((ready, has_reads), driven) = (slot.settle(), self.of(&slot));
             // The next answer brings the driver back here.
             if ready.is_none_or(|it| !driven.has_room(it, entries_max))
@@ -241,7 +242,7 @@ impl Machines {
 
     /// The node refuses more than `proposals_max`, and an eighth of that is for its other callers.
     /// A state takes six sevenths of what the other states leave, so busy ones approach equal
-    /// shares. It always gets one entry, because only its own answers let it go on.
+    /// shares. It always gets one entry, because only the answers to its own entries wake it again.
     fn entries_max(&self, slot: &Arc<Slot>) -> usize {
         let others = self.all.values().filter(|it| !Arc::ptr_eq(&it.slot, slot));
         let taken = others.map(|it| it.entries_in_flight).sum();
@@ -250,7 +251,7 @@ impl Machines {
         left - left / 7
     }
 
-    /// The node has answered. Its task passes the answer on, behind the work of the log so far.
+    /// Handles an answer from the node. The state's task delivers it after all earlier log work.
     pub(crate) fn answered(&mut self, asked: MachineWaiter, answer: Result<Answer, Refusal>) {
         let (slot, work) = match asked {
             MachineWaiter::Gathered(slot, conditions, data, mut callers, sent) => {
@@ -303,7 +304,7 @@ impl Machines {
         }
     }
 
-    /// Passes the work of this round on.
+    /// Sends the work of this round to the tasks.
     pub(crate) fn flush(&mut self) {
         for driven in self.all.values_mut().filter(|it| !it.work.is_empty()) {
             driven.slot.push(std::mem::take(&mut driven.work));
@@ -336,7 +337,7 @@ impl MachineState {
 
     /// Whether the next entry may be proposed beside the undecided ones.
     fn has_room(&self, next: Ready, entries_max: usize) -> bool {
-        // It would overtake one that is refused and retried.
+        // The next entry would overtake an entry that is refused and retried.
         let may_be_refused = self.last_bytes > self.fits_bytes;
         let batches_max = match next {
             _ if may_be_refused => 1,
@@ -403,7 +404,7 @@ mod tests {
         }
         assert!(
             slot.add_read(oneshot::channel().0),
-            "the driver must be told"
+            "the driver must be notified"
         );
         machines.served.push(slot);
         assert!(matches!(
@@ -433,7 +434,7 @@ mod tests {
             }
             Vec::from_iter(std::iter::from_fn(|| {
                 let MachineWaiter::Gathered(.., callers, _) = machines.next(Time::ZERO)?.1 else {
-                    panic!("nobody reads");
+                    panic!("unexpected read");
                 };
                 Some(callers.len())
             }))
@@ -518,7 +519,7 @@ mod tests {
         }
         machines.flush();
 
-        // Callers that gather, and a client.
+        // The errors for a batched caller and for an external client.
         let refusals = |machines: &mut Machines| {
             let (waiter, _reply) = oneshot::channel();
             let waiter = Caller::new(waiter, Time::ZERO, Duration::MAX);

@@ -1,9 +1,9 @@
 //! Replicated states that the host keeps on disk by itself, such as in a database file.
 //!
 //! * I1. After a crash the host finds the state as of some entry, complete and with nothing later:
-//!   the entry passed to [`StateOnDisk::commit`]. The log applies the rest. Where the disk has less
-//!   than the log can give, the state comes from the last snapshot, or from
-//!   [another node](super::transfer).
+//!   the entry passed to [`StateOnDisk::commit`]. The log applies the rest. If the stored state is
+//!   older than the start of the log, the state comes from the last snapshot, or from [another
+//!   node](super::transfer).
 
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -180,7 +180,7 @@ mod tests {
     use super::super::task::Task;
     use super::*;
 
-    /// Knows how much it holds, and how often it was replaced.
+    /// Records its applied index, and how often it was restored.
     #[derive(Clone, Default)]
     struct Counted {
         applied: LogIndex,
@@ -232,7 +232,7 @@ mod tests {
         Task::new(slot, replica.into(), storage())
     }
 
-    /// The state after a boot with this work, and what it has saved.
+    /// The state after a boot with this work, and the snapshot that it saved.
     fn boot(state: Counted, work: Vec<Work>) -> (Counted, Option<(LogIndex, Vec<u8>)>) {
         let mut task = task(state);
         let saved = task.perform(work).saved;

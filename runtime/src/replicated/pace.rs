@@ -1,7 +1,7 @@
-//! How long batches take, and how large the next one may be (decision 028).
+//! The pacer: measures how long batches take, and limits the size of the next one (decision 028).
 //!
-//! A batch that outlasts its timeout occupies the link or the state, and serves nobody. So batches
-//! start small, double while they end within a target time, and shrink when they do not.
+//! A batch that outlasts its timeout occupies the link or the state, and answers no caller. So
+//! batches start small, double while they end within a target time, and shrink when they do not.
 //!
 //! Example, with a target of 2 s: batches of 64, 128 and 256 KiB take 0.4, 0.8 and 1.6 s, so the
 //! limit becomes 320 KiB. Then other clients share the link, and a batch takes 4 s: 160 KiB.
@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate_core::replicated::PART_HEAD;
 use quorate_core::time::Time;
 
-/// Batches of one queue that wait for the log at a time. More of them spread concurrent callers
-/// over more batches, each of which costs as much as one with all of them.
+/// The maximum number of batches in flight per queue. More would only spread concurrent callers
+/// over smaller batches, each of which costs as much as a large one.
 pub(super) const BATCHES_IN_FLIGHT: usize = 2;
 
 /// The target time of a batch is its timeout divided by this.
@@ -26,7 +26,7 @@ const LIMIT_MAX: usize = 1 << 20;
 /// A shorter command counts as this long, because it may still be slow to apply.
 const COST_MIN: usize = 128;
 
-/// What a command takes of the limit, in bytes.
+/// How many bytes a command counts towards the limit.
 pub(super) fn cost_of(command: &[u8]) -> usize {
     (PART_HEAD + command.len()).max(COST_MIN)
 }
@@ -36,13 +36,13 @@ pub(super) fn cost_of(command: &[u8]) -> usize {
 pub(crate) struct Sent {
     at: Time,
     pub(super) cost: usize,
-    /// Its cost, or more if many short batches were on their way with it.
+    /// Its cost, or more if many short batches were in flight with it.
     load: usize,
-    /// The limit at that time.
+    /// The limit when it was sent.
     pub(super) limit: usize,
 }
 
-/// What the batches of a queue have shown.
+/// The batch limit of a queue, and the measurements behind it.
 #[derive(Debug)]
 pub(super) struct Pace {
     limit: usize,
@@ -65,7 +65,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// The highest cost of the next batch. A longer command goes alone.
+    /// The highest cost of the next batch. A longer command is sent alone.
     pub(super) fn limit(&self) -> usize {
         self.limit
     }
@@ -91,7 +91,7 @@ impl Pace {
         }
     }
 
-    /// A batch has ended. `carried` is the cost of what it has carried, unless it has failed.
+    /// Records the end of a batch. `carried` is the cost that it delivered, or `None` if it failed.
     pub(super) fn on_end(
         &mut self,
         now: Time,
@@ -108,7 +108,7 @@ impl Pace {
         let load = sent.load.max(carried.unwrap_or(0));
         let fitting = within_target(load.min(sent.limit));
         if took > 2 * target {
-            // From the load, since the limit may be far above it (compare RFC 5681 §3.1).
+            // Scale from the load, since the limit may be far above it (compare RFC 5681 §3.1).
             let wanted = LIMIT_LOW.clamp(fitting, 2 * fitting);
             self.limit = wanted.clamp(LIMIT_MIN, self.limit);
         } else if took > target {
@@ -127,9 +127,10 @@ impl Pace {
         }
     }
 
-    /// Whether a command has waited so long that it would probably time out on its way. Under
-    /// overload the oldest ones all have, so a queue that sent them would answer nobody in time.
-    /// A command in the first half of its timeout always goes, and renews the samples.
+    /// Whether a command has waited so long that it would probably time out in flight. Under
+    /// overload that is true of all the oldest commands, so a queue that sent them would answer no
+    /// caller in time. A command in the first half of its timeout is always sent, which renews the
+    /// samples.
     pub(super) fn is_too_late(&self, waited: Duration, timeout: Duration) -> bool {
         let left = timeout.saturating_sub(waited);
         left < waited && self.samples.iter().all(|took| left / 2 < *took)

@@ -1,9 +1,9 @@
 //! The client side of access to a replicated state from outside the cluster.
 //!
-//! * I1. A command takes effect once: it is repeated under the same number, at one node after the
-//!   other, until its reply is known or its time is over.
-//! * I2. A client number has one request open at a time, since the cluster remembers one reply for
-//!   each. So there is a number for each request that may be on its way.
+//! * I1. A command takes effect once: it is retried under the same request id, at one node after
+//!   another, until its reply is known or it times out.
+//! * I2. A client id has one request open at a time, since the cluster remembers one reply per
+//!   client. So there is one client id for each request that may be in flight.
 //! * I3. Each caller has its own timeout. A request is repeated for 10 s, and longer only while one
 //!   of its callers with a longer timeout still waits.
 //! * I4. A slow attempt ends early only when another node names the leader of a later term. So a
@@ -40,15 +40,17 @@ use crate::yielding::yield_on_error;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A request that is expected to be slow gets up to this long, which leaves time for another node.
 const FIRST_ATTEMPT_MAX: Duration = Duration::from_secs(6);
-/// After this time without an answer, the client begins to ask another node who leads.
+/// After this time without an answer, the client begins to ask another node for the leader.
 const LEADER_CHECK_DELAY: Duration = Duration::from_millis(100);
-/// It asks one node for this long, and each next one for twice as long: that one may hang, too.
+/// It asks the first node for this long, and doubles the time for each further node: any of them
+/// may hang, too.
 const LEADER_CHECK_TURN: Duration = Duration::from_millis(500);
 /// A request is repeated for at least this long, less one attempt if nodes refuse it. This is also
 /// the limit of one attempt. So a short timeout of one caller never makes the client leave a
 /// healthy node, or stay with a silent one.
 const RETRY_MIN: Duration = Duration::from_secs(10);
-/// The default timeout of a call. A request that was sent at once ends first, and says why.
+/// The default timeout of a call. A request that was sent at once fails before this, so the caller
+/// gets the reason.
 const TIMEOUT: Duration = RETRY_MIN.saturating_add(ATTEMPT_TIMEOUT);
 /// At most this many nodes are asked for a reply that others have forgotten.
 const FORGOTTEN_MAX: u32 = 5;
@@ -157,12 +159,13 @@ impl<S: Runtime, M: StateMachine> RemoteState<S, M> {
     }
 }
 
-/// The connection in use: to the leader, where it is known, since others pass everything on to it.
+/// The connection in use. It goes to the leader if that is known, since other nodes forward
+/// everything to the leader.
 struct Access<S: Runtime> {
     used: Mutex<Arc<Choice<S>>>,
     /// False if the last search for the leader was forbidden.
     may_read: AtomicBool,
-    /// How many nodes could not help since the leader was looked for.
+    /// How many nodes could not help since the last search for the leader.
     useless: AtomicUsize,
     /// An attempt has timed out since the last answer.
     is_silent: AtomicBool,
@@ -171,7 +174,7 @@ struct Access<S: Runtime> {
 /// The node to which attempts go, and what the client knew when it chose that node.
 struct Choice<S: Runtime> {
     client: Client<S>,
-    /// Whether the leader was looked for.
+    /// Whether the search for the leader is done.
     is_settled: bool,
     /// The leader of this term, or of an earlier one, is no reason to leave the node.
     term: Option<Term>,
@@ -190,7 +193,7 @@ impl<S: Runtime> Choice<S> {
     }
 
     /// Asks the other nodes in turn, until one names a later leader that is not the chosen node.
-    /// Returns that one's client and the term.
+    /// Returns the client of the node that answered, and the term.
     async fn new_leader(&self) -> (Client<S>, Term) {
         let runtime = self.client.runtime();
         let kept = || self.other.lock().unwrap_or_else(PoisonError::into_inner);
@@ -218,7 +221,7 @@ impl<S: Runtime> Choice<S> {
             if let Some(term) = runtime.within(turn, asked).await {
                 return (other, term);
             }
-            // Another attempt may have gone on already.
+            // Another attempt may have moved to the next node already.
             if !knows_leader && let Some(kept) = kept().as_mut().filter(|it| it.is_same(&other)) {
                 *kept = other.of_next_node();
                 if kept.address() == self.client.address() {
@@ -245,7 +248,8 @@ impl<S: Runtime> Access<S> {
         }
     }
 
-    /// Looks for the leader, and uses it from now on, unless another request has settled on a node.
+    /// Searches for the leader, and uses it from now on, unless another request has settled on a
+    /// node.
     async fn settle(&self, choice: &Choice<S>) {
         let Choice { client, term, .. } = choice;
         let found = client.near_leader();
@@ -275,8 +279,8 @@ impl<S: Runtime> Access<S> {
 
     /// Switches to the next node when this one is gone, silent or cannot help. If it cannot help,
     /// the next node is used even if it is not the leader. When no known node could help, the
-    /// leader is looked for again. After two timeouts in a row the state probably hangs at the
-    /// leader, so that one cannot help either.
+    /// client searches for the leader again. After two timeouts in a row the state probably hangs
+    /// at the leader, so the leader cannot help either.
     fn leave(&self, client: &Client<S>, mut is_useless: bool, is_late: bool) {
         let mut used = self.lock();
         // Another request may have left it already.
@@ -294,7 +298,7 @@ impl<S: Runtime> Access<S> {
     }
 }
 
-/// What is asked of one state, by commands or by questions.
+/// The request queue for one state: either its commands or its questions.
 struct Requests<S: Runtime> {
     machine: MachineName,
     is_write: bool,
@@ -304,7 +308,7 @@ struct Requests<S: Runtime> {
 
 struct State {
     waiting: commands::Waiting,
-    /// The client numbers that are free, with the last request of each.
+    /// The client ids that are free, with the last request of each.
     free: Vec<Number>,
 }
 
@@ -317,7 +321,7 @@ fn retry_time(callers: &[Caller]) -> Duration {
 }
 
 /// The timeout of a request's first attempt. It is longer if a recent request took long, or if a
-/// single command exceeds the limit of a batch: another attempt would only begin anew.
+/// single command exceeds the limit of a batch: another attempt would only start over.
 fn first_timeout(sent: &Sent, recent: Duration) -> Duration {
     let batches = u32::try_from(sent.cost / sent.limit).unwrap_or(u32::MAX);
     let expected = (ATTEMPT_TIMEOUT * batches).max(recent * 3);
@@ -330,9 +334,9 @@ struct Number {
     last: RequestId,
 }
 
-/// What a sending task has taken of the queue. The task ends with the runtime of the call that
-/// spawned it, and calls on other runtimes then need both back. What is queued then leaves with
-/// the next call.
+/// The client id and batch that a sending task holds. The task ends with the runtime of the call
+/// that spawned it, and calls on other runtimes then need both back. Queued commands are then sent
+/// with the next call.
 struct Taken<S: Runtime> {
     requests: Arc<Requests<S>>,
     number: Option<Number>,
@@ -340,7 +344,7 @@ struct Taken<S: Runtime> {
 }
 
 impl<S: Runtime> Taken<S> {
-    /// What is to be sent next; if there is nothing, the number is free.
+    /// Returns the next batch to send. If there is none, frees the client id.
     fn next(&mut self) -> Option<(&Number, Commands, &Sent)> {
         let (now, mut state) = (self.requests.now(), self.requests.lock());
         let Some((commands, sent)) = state.waiting.next(now) else {
@@ -414,7 +418,7 @@ impl<S: Runtime> Requests<S> {
         reply.unwrap_or(late).unwrap_or(Err(Error::Stopped))
     }
 
-    /// Adds a command; with a number under which it is to be sent, if one is free.
+    /// Queues a command. Returns a client id to send it under, if one is free.
     fn add(&self, data: &[u8], caller: Caller) -> Result<Option<Number>, Error> {
         let mut state = self.lock();
         state
@@ -423,7 +427,7 @@ impl<S: Runtime> Requests<S> {
         Ok(state.free.pop())
     }
 
-    /// Sends what waits under this client number, one request after the other.
+    /// Sends the queued commands under this client id, one request after another.
     async fn send_all(self: Arc<Self>, mut taken: Taken<S>) {
         while let Some((number, commands, sent)) = taken.next() {
             let Commands {
@@ -505,7 +509,7 @@ impl<S: Runtime> Requests<S> {
             // A node that is busy, or does not serve the state, proposes nothing.
             is_sent |= has_arrived && judged.as_ref().err().is_none_or(Error::may_have_happened);
             let error = match judged {
-                // An earlier node may have taken it.
+                // An earlier node may have accepted the request.
                 Ok(Err(error))
                     if is_repeated
                         && self.is_write
@@ -562,7 +566,7 @@ impl<S: Runtime> Requests<S> {
             if is_not_served {
                 pause = pause.saturating_mul(2).min(PAUSE_MAX);
             }
-            // A node whose state hangs stays busy, while the others go on.
+            // A node whose state hangs stays busy, while the other nodes make progress.
             let now = runtime.now();
             if !is_busy || now >= *busy_since.get_or_insert(now) + ATTEMPT_TIMEOUT {
                 busy_since = None;

@@ -1,8 +1,9 @@
 //! The node side of access to a replicated state from outside the cluster.
 //!
-//! A request holds all commands, or all questions, that a client has gathered. Commands come with
-//! the client's own number, under which it repeats them at any node until it has their replies. The
-//! node proposes only what its host can read: anything else would halt the state on every node.
+//! A request holds all commands, or all questions, that a client has batched. Commands carry the
+//! client's request id, under which it retries them at any node until it has their replies. The
+//! node proposes only commands that its host can decode: any other would halt the state on every
+//! node.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,10 +24,10 @@ use crate::mailbox::DriverEvent;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 
-/// After this long, a node leaves the other questions of a request to the client's next one.
+/// After this long, a node stops answering a request; the client resends the remaining questions.
 const ANSWERING_MAX: Duration = Duration::from_millis(50);
 
-/// What a client asks of a replicated state.
+/// A client's request to a replicated state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(super) machine: MachineName,
@@ -37,10 +38,9 @@ pub(crate) struct Request {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum RequestKind {
-    /// Apply commands, once for this number of the client.
+    /// Apply commands, at most once per client nonce and request id.
     Apply { nonce: u64, request: RequestId },
-    /// Answer questions, from a state with everything acknowledged before. Stop once the answers
-    /// have `full_bytes`.
+    /// Answer questions with a linearizable read. Stop once the answers reach `full_bytes`.
     Ask { full_bytes: usize },
 }
 
@@ -53,13 +53,14 @@ pub(super) enum Outcome {
     NotDecided(Refused),
     Halted(String),
     Forgotten(LogIndex),
-    /// The node's host does not use the state or answers no questions, or the node fetches it.
+    /// The node's host does not use the state or answers no questions, or the node is still
+    /// fetching the state.
     NotServed,
     /// The node is stopping: another one may know more.
     Stopped,
     /// The host cannot decode one of the commands or questions. No command is proposed.
     OtherType,
-    /// The host has panicked at one of the questions.
+    /// The host panicked while answering one of the questions.
     Panicked,
 }
 

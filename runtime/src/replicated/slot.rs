@@ -1,8 +1,8 @@
-//! What the driver of a node, the callers and the task of a state machine share.
+//! The state that a node's driver, the callers and the task of a state machine share.
 //!
-//! * I1. Work stands in the queue of the task in the order of the log, from the state that the log
-//!   begins with, whether or not the host has asked for the machine yet.
-//! * I2. A read is confirmed by a question that the node was asked after the read came.
+//! * I1. The task's queue holds work in log order, starting with the snapshot that the log begins
+//!   with, whether or not the host has opened the machine yet.
+//! * I2. A read is confirmed only by a `ConfirmRead` that was issued after the read arrived.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -40,25 +40,25 @@ pub(crate) const BATCH_HUNG: Duration = Duration::from_secs(60);
 /// Notified when a read may proceed.
 pub(crate) type ReadWaiter = oneshot::Sender<Result<(), Error>>;
 
-/// Where the task of a state machine gets its work from: that of one round of the driver at a time.
+/// The work queue of a state machine's task. Each item is the work of one round of the driver.
 pub(super) type Queue = Receiver<Vec<Work>>;
 /// The replica of a state, which its task changes and others read.
 pub(super) type SharedReplica<M> = Arc<RwLock<Replica<M>>>;
 
-/// A state that is open for another node.
+/// A snapshot of a state, opened for transfer to another node.
 pub(crate) struct Opened {
     pub(super) index: LogIndex,
-    /// What a saved state has before the state itself.
+    /// The header that precedes the state in a snapshot.
     pub(super) head: Vec<u8>,
     /// Bytes of the state, at most.
     pub(super) len: u64,
     pub(super) state: Box<dyn Read + Send>,
 }
 
-/// A state that has arrived as a whole.
+/// A state that was fetched completely.
 pub(crate) struct Fetched {
     pub(super) head: Vec<u8>,
-    /// A file without a name, at the beginning of the state.
+    /// An unlinked file, positioned at the start of the state.
     pub(super) state: File,
 }
 
@@ -75,7 +75,7 @@ pub(crate) enum Work {
     Restore {
         state: Payload,
     },
-    /// A state that was kept apart, for the `Restore` behind it.
+    /// A state that is stored outside the log's snapshot, for the `Restore` that follows.
     Fetched(Fetched),
     /// The state on disk cannot be used.
     Halt {
@@ -98,7 +98,7 @@ pub(crate) enum Work {
         /// `None` for the request of a client, and for a retry.
         sent: Option<Sent>,
     },
-    /// Everything that these reads must see stands before this.
+    /// All entries that these reads must see precede this in the queue.
     Confirmed {
         answer: Result<Answer, Refusal>,
         waiters: Vec<ReadWaiter>,
@@ -109,9 +109,9 @@ pub(crate) enum Work {
 pub(crate) struct Slot {
     pub(crate) name: MachineName,
     queue: Sender<Vec<Work>>,
-    /// Until the host asks for the machine.
+    /// The receiving end of the queue, until the host opens the machine.
     work: Mutex<Option<Queue>>,
-    /// The replica, once the host has asked for it. Only its task and the host's handles own it, so
+    /// The replica, once the host has opened it. Only its task and the host's handles own it, so
     /// that a stopped node does not keep the host's files open.
     replica: OnceLock<Weak<dyn Any + Send + Sync>>,
     /// Closes when the task of a state on disk has ended.
@@ -120,7 +120,7 @@ pub(crate) struct Slot {
     applied: AtomicU64,
     /// Bytes of commands in the queue.
     pub(super) unapplied: AtomicUsize,
-    /// The entries that these commands are in.
+    /// The number of entries that hold these commands.
     pub(super) backlog: AtomicU64,
     /// Reads in the queue, also those whose callers have given up.
     pub(super) queued_reads: AtomicUsize,
@@ -130,16 +130,16 @@ pub(crate) struct Slot {
     pub(super) is_on_disk: AtomicBool,
     /// Coordinates readers with the task, if the state is on disk.
     pub(super) turns: Arc<Turns>,
-    /// The state is being fetched from another node, or read from what was fetched.
+    /// The state is being fetched from another node, or restored from the fetched file.
     pub(super) is_missing: AtomicBool,
     /// The fetch pauses after an error of this node's disk.
     pub(super) cannot_store: AtomicBool,
     /// When the task began the batch that it is working on.
     pub(super) busy_since: Mutex<Option<Time>>,
     changed: Event,
-    /// Why the machine cannot go on.
+    /// Why the machine has halted.
     pub(crate) halted: OnceLock<String>,
-    /// Whether these are commands of the machine.
+    /// Checks that bytes decode as commands of the machine.
     are_commands: OnceLock<fn(&[u8]) -> bool>,
     /// Answers the questions of clients that are not nodes.
     answers: Mutex<Option<Answers>>,
@@ -154,13 +154,13 @@ pub(super) type Answers =
 pub(super) enum Unanswered {
     /// The host cannot decode one of them, or cannot encode its answer.
     OtherType,
-    /// The host has panicked at one of them.
+    /// The host panicked while answering one of them.
     Panicked,
     /// The host has dropped the state.
     NotServed,
 }
 
-/// What the callers of a machine want, until the driver takes it.
+/// The commands and reads that the driver has not taken yet.
 #[derive(Default)]
 struct Waiting {
     commands: commands::Waiting,
@@ -172,13 +172,13 @@ struct Waiting {
 }
 
 impl Slot {
-    /// What calls get once the machine has halted.
+    /// The error that calls return once the machine has halted.
     pub(super) fn error(&self) -> Option<Error> {
         let (name, reason) = (self.name.clone(), self.halted.get()?.clone());
         Some(Error::StateHalted { name, reason })
     }
 
-    /// Whether the machine takes new commands from this node.
+    /// Whether the machine accepts new commands from this node.
     fn accepts_commands(&self) -> Result<(), Error> {
         match self.error() {
             Some(error) => Err(error),
@@ -189,7 +189,7 @@ impl Slot {
         }
     }
 
-    /// Whether it takes a retry or a client's request. This node does not pace those, and short
+    /// Whether it accepts a retry or a client's request. This node does not pace those, and short
     /// ones could mean hours of work before they reach [`UNAPPLIED_MAX`].
     pub(super) fn accepts_proposal(&self, proposals_max: usize) -> Result<(), Error> {
         self.accepts_commands()?;
@@ -228,7 +228,8 @@ impl Slot {
     }
 
     fn new(name: MachineName) -> Arc<Slot> {
-        // What other nodes write comes in any case; this one stops at `UNAPPLIED_MAX`.
+        // Unbounded, because other nodes' commands cannot be refused. This node's own stop at
+        // `UNAPPLIED_MAX`.
         let (queue, work) = async_channel::unbounded();
         Arc::new(Slot {
             name,
@@ -254,8 +255,8 @@ impl Slot {
         })
     }
 
-    /// The replica that the host uses, made by the first call; with the work for it, if this was
-    /// that call. `None` if the machine has another type, or was dropped after the node stopped.
+    /// Returns the host's replica. The first call creates it, and also returns its work queue.
+    /// `None` if the machine has another type, or was dropped after the node stopped.
     pub(super) fn replica<M: StateMachine>(
         &self,
         make: impl FnOnce() -> RwLock<Replica<M>>,
@@ -269,14 +270,14 @@ impl Slot {
         Some((replica, lock(&self.work).take()))
     }
 
-    /// Whether the host can read commands that come from elsewhere.
+    /// Whether the host can decode commands that a client or another node sent.
     pub(super) fn can_apply(&self, commands: &[u8]) -> bool {
         // This runs the host's `Deserialize` in the driver.
         let check = self.are_commands.get();
         check.is_some_and(|check| catch_unwind(|| check(commands)).unwrap_or(false))
     }
 
-    /// Adds a command; true if the driver must be told. An error also goes to `caller`.
+    /// Adds a command; true if the driver must be notified. An error also goes to `caller`.
     pub(crate) fn add_command(
         &self,
         conditions: &Conditions,
@@ -294,7 +295,7 @@ impl Slot {
         Ok(!was_announced || waiting.commands.ready() != before)
     }
 
-    /// Adds a read; true if the driver must be told.
+    /// Adds a read; true if the driver must be notified.
     pub(super) fn add_read(&self, waiter: ReadWaiter) -> bool {
         let mut waiting = lock(&self.waiting);
         waiting.reads.push(waiter);
@@ -309,14 +310,15 @@ impl Slot {
         is_done.await.is_ok()
     }
 
-    /// Opens the state on disk for another node, behind all work so far.
+    /// Opens the state on disk for another node, after all queued work.
     pub(super) async fn open(&self, index: LogIndex) -> Option<Opened> {
         let (opened, opening) = oneshot::channel();
         self.push(vec![Work::Open { index, opened }]);
         opening.await.ok()
     }
 
-    /// Waits until a state on disk can be read at once. No `await` may follow before it is.
+    /// Waits until a state on disk can be read at once. The caller must not `await` before it
+    /// reads.
     pub(super) async fn turn_to_read(&self) -> Option<Reading> {
         match self.is_on_disk.load(Ordering::Relaxed) {
             true => Some(self.turns.read().await),
@@ -342,8 +344,8 @@ impl Slot {
         commands.ready().filter(|_| !is_missing)
     }
 
-    /// The task has got to the result of such an entry; true if the driver must be told. At a
-    /// follower whose log lags, that is before the entry itself.
+    /// Records that the task has reached the result of a paced entry; true if the driver must be
+    /// notified. On a follower whose log lags, the result precedes the entry itself.
     pub(super) fn on_end(
         &self,
         now: Time,
@@ -369,13 +371,13 @@ impl Slot {
             .retry_in_halves(conditions, data, callers);
     }
 
-    /// All reads that have come so far.
+    /// Takes all queued reads.
     pub(super) fn take_reads(&self) -> Vec<ReadWaiter> {
         std::mem::take(&mut lock(&self.waiting).reads)
     }
 
-    /// Called when the driver has taken what it could. Returns which commands may go, and
-    /// whether reads may. If none are left, the next caller must notify the driver again.
+    /// Called when the driver has taken all it can. Returns which commands are ready, and whether
+    /// reads are waiting. If none are left, the next caller must notify the driver again.
     pub(super) fn settle(&self) -> (Option<Ready>, bool) {
         let mut waiting = lock(&self.waiting);
         waiting.are_commands_announced = !waiting.commands.is_empty();
@@ -453,7 +455,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// All state machines of a node: those of its log, and those that the host has asked for.
+/// All state machines of a node: those of its log, and those that the host has opened.
 #[derive(Default)]
 pub(crate) struct Slots {
     all: Mutex<BTreeMap<MachineName, Arc<Slot>>>,
@@ -470,7 +472,7 @@ impl Slots {
         slot
     }
 
-    /// Whether the host runs this state and can read the command.
+    /// Whether the host runs this state and can decode the command.
     pub(crate) fn can_apply(&self, command: &MachineCommand) -> bool {
         let MachineOperation::Apply(commands) = &command.operation else {
             return true;
@@ -479,7 +481,7 @@ impl Slots {
         slot.is_some_and(|slot| slot.can_apply(commands))
     }
 
-    /// The one of that name, if this node uses it.
+    /// The slot with this name, if the host has opened it.
     pub(super) fn find(&self, name: &MachineName) -> Option<Arc<Slot>> {
         let slot = lock(&self.all).get(name).cloned();
         slot.filter(|slot| slot.replica.get().is_some())

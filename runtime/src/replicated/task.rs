@@ -1,7 +1,7 @@
 //! The task that applies the log to one state machine of the host.
 //!
-//! It does a batch of work under one lock, so that readers and callers see whole entries. What goes
-//! wrong in a machine halts that machine at this node: the log goes on, and the other nodes too.
+//! It does a batch of work under one lock, so that readers and callers see whole entries. A failure
+//! in a machine halts only that machine on this node: the log and the other nodes continue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
@@ -33,7 +33,7 @@ use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 use crate::yielding::yield_now;
 
-/// Bytes of a saved state that go to the driver at a time.
+/// The size of the parts in which a saved state is sent to the driver.
 const PART_BYTES: usize = 1 << 20;
 /// How long a state on disk waits at most for its readers to wake up before it applies more.
 const READERS_TURN: Duration = Duration::from_millis(1);
@@ -44,7 +44,7 @@ const BACKLOG_PER_COMMIT: usize = 64;
 /// whole log arrives at once.
 const SLICE_COMMANDS: usize = 256;
 const SLICE_BYTES: usize = 64 << 10;
-/// A longer state on disk is kept apart from the log's snapshots.
+/// A larger state on disk is stored outside the log's snapshots.
 const SAVED_BYTES_MAX: u64 = 16 << 20;
 
 /// How a machine's state is saved and read again.
@@ -52,7 +52,7 @@ const SAVED_BYTES_MAX: u64 = 16 << 20;
 pub(super) struct Storage<M> {
     pub(super) write: fn(&M, &mut Vec<u8>) -> Result<(), ReplicaError>,
     pub(super) read: fn(&mut M, LogIndex, &[u8]) -> Result<(), ReplicaError>,
-    /// What else a host does that keeps its state on disk.
+    /// The additional methods of a state on disk.
     pub(super) on_disk: Option<OnDisk<M>>,
 }
 
@@ -117,7 +117,7 @@ fn take_slice(waiting: &mut VecDeque<Work>) -> (Vec<Work>, bool) {
     (slice, commands > 2 * SLICE_COMMANDS)
 }
 
-/// Readers that wait, and whether they may go on.
+/// Waiting readers, and whether they may proceed.
 type Reads = (Vec<ReadWaiter>, Result<(), Error>);
 
 fn answer_reads((waiters, result): Reads) {
@@ -133,7 +133,7 @@ pub(super) struct Task<M> {
     pub(super) storage: Storage<M>,
     /// Callers whose command is decided and not applied here yet, by entry.
     awaited: BTreeMap<LogIndex, Vec<Vec<CommandWaiter>>>,
-    /// Up to where the host keeps its state on disk, if it does.
+    /// The last index committed to the state on disk, if there is one.
     committed: LogIndex,
 }
 
@@ -141,14 +141,14 @@ pub(super) struct Task<M> {
 #[derive(Default)]
 pub(super) struct Results {
     replies: Vec<(Vec<CommandWaiter>, Result<Payload, Error>)>,
-    /// Entries of gathered commands, and whether each was committed.
+    /// Paced entries that have ended, and whether each was committed.
     ended: Vec<(Sent, bool)>,
     pub(super) saved: Option<(LogIndex, Vec<u8>)>,
-    /// Reads that may go on.
+    /// Reads that may proceed.
     confirmed: Vec<Reads>,
     checksum: Option<Checksum>,
     halted: Option<String>,
-    /// The state as of this entry is kept apart and not here. The work behind that waits.
+    /// The state as of this entry must be fetched. The remaining work waits for it.
     pub(super) missing: Option<(LogIndex, Vec<Work>)>,
 }
 
@@ -163,7 +163,7 @@ impl<M: StateMachine> Task<M> {
         }
     }
 
-    /// Runs until the node is over.
+    /// Runs until the node stops.
     pub(super) async fn run<S: Runtime>(mut self, work: Queue, context: Arc<NodeContext<S>>) {
         let _fails_the_callers = EmptyOnDrop(&work);
         let mut waiting = VecDeque::new();
@@ -261,7 +261,7 @@ impl<M: StateMachine> Task<M> {
             }
             if let Some((index, bytes)) = saved {
                 if kept_apart(&bytes).is_some() {
-                    // Commands go on meanwhile.
+                    // Commands continue meanwhile.
                     let (context, slot) = (context.clone(), self.slot.clone());
                     context.clone().tasks.spawn(async move {
                         if transfer::until_held(&context, &slot).await {
@@ -279,7 +279,7 @@ impl<M: StateMachine> Task<M> {
                 let first = [Work::Fetched(fetched)].into_iter().chain(behind);
                 waiting = first.chain(waiting).collect();
             }
-            // With a backlog nothing else here waits, and the driver may share the thread.
+            // With a backlog nothing else in this loop yields, and the driver may share the thread.
             let has_backlog = !work.is_empty() || !waiting.is_empty();
             if !is_long && has_backlog {
                 yield_now::<S>().await;
@@ -374,7 +374,7 @@ impl<M: StateMachine> Task<M> {
         }
     }
 
-    /// Saves the state, or does something else for its durability that changes nothing.
+    /// Saves, syncs or opens the state. None of these changes it.
     fn keep(
         &self,
         replica: &Replica<M>,
@@ -409,7 +409,7 @@ impl<M: StateMachine> Task<M> {
                             state,
                         });
                     }
-                    // The other node asks elsewhere, and this one goes on.
+                    // The other node asks elsewhere, and this node continues.
                     Err(error) => {
                         let name = &self.slot.name;
                         tracing::warn!(state = %name, %error, "no snapshot for another node");
@@ -507,8 +507,7 @@ impl<M: StateMachine> Task<M> {
         Ok(())
     }
 
-    /// The log says what became of an entry. A node that does not lead may learn that before it has
-    /// applied it.
+    /// Handles the outcome of a proposal. A follower may learn it before it has applied the entry.
     fn on_decided(
         &mut self,
         replica: &Replica<M>,
@@ -586,7 +585,7 @@ async fn send_saved<S: Runtime>(
     }
 }
 
-/// What a saved state has before the state itself.
+/// The header that precedes the state in a snapshot.
 fn head<M: StateMachine>(replica: &Replica<M>, index: LogIndex) -> Result<Vec<u8>, ReplicaError> {
     replica.save(index, |_, _| Ok(()))
 }

@@ -8,12 +8,12 @@
 //! and applies its log from entry 951 on.
 //!
 //! * I1. The log is compacted only when the disks of a majority of the voters hold its effect. So
-//!   what was acknowledged survives the loss of any minority, although a node counts as a voter
+//!   acknowledged commands survive the loss of any minority, although a node counts as a voter
 //!   while it fetches.
-//! * I2. A state is taken as a whole or not at all, and from a voter, which Raft trusts anyway.
-//!   Only if all voters lack it does a node ask those that voted since the last compaction.
-//! * I3. Another node has one transfer, and one sync of each state, at a time here. It pulls each
-//!   part. So what it can take up is bounded.
+//! * I2. A state is installed completely or not at all, and comes from a voter, which Raft trusts
+//!   anyway. Only if all voters lack it does a node ask those that voted since the last compaction.
+//! * I3. This node runs at most one transfer, and one sync of each state, for each peer. The peer
+//!   pulls each part. So the resources that a peer can occupy are bounded.
 
 pub(crate) mod messages;
 
@@ -53,29 +53,29 @@ use crate::runtime::Runtime;
 
 /// Bytes of a part.
 const PART_BYTES: usize = 256 << 10;
-/// Bytes of a message about a part, beside it.
+/// The bytes that a message needs in addition to its part.
 const PART_OVERHEAD: usize = 64;
-/// A node is reached within this time.
+/// The timeout for connecting to a node.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
-/// A host may take this long to catch up with the log ...
+/// How long a host may take to catch up with the log.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
-/// ... and may take this long to copy a large state before its first part is there.
+/// How long a host may take to copy a large state before it delivers the first part.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Each later part comes within this time, or was lost.
+/// A later part counts as lost after this time.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a node that waits looks whether the other one is still there.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// A node that asks for no further part has given up after this time.
+/// How often a waiting node checks that its peer is still alive.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The sender abandons a transfer if no further part is requested within this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Pause before all others are asked again.
+/// The pause before the other nodes are asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// How often the log says that a state is missing.
+/// The interval between warnings that a state is missing.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause after an error of this node's disk doubles from the first of these to the second.
 const DISK_PAUSE_MIN: Duration = Duration::from_secs(30);
 const DISK_PAUSE_MAX: Duration = Duration::from_secs(480);
 
-/// Takes a message of another node; false if it is none.
+/// Handles a message from another node; false if it cannot be decoded.
 pub(crate) fn receive<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     from: NodeId,
@@ -136,12 +136,12 @@ pub(crate) fn receive<S: Runtime>(
     true
 }
 
-/// Waits until a state holds everything that was acknowledged before; false if it cannot.
+/// Waits until a state includes every command acknowledged before this call; false if it cannot.
 async fn is_ready<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Arc<Slot>) -> bool {
     // A node that has just started may find out only now that it has to fetch the state.
     let missing = async {
         while !slot.is_missing.load(Ordering::Relaxed) {
-            context.runtime.sleep(LOOK_AGAIN).await;
+            context.runtime.sleep(CHECK_INTERVAL).await;
         }
         false
     };
@@ -244,8 +244,9 @@ async fn send<S: Runtime>(
     sent.map_err(|error| io::Error::other(Error::of_submit(error, peer.node())))
 }
 
-/// The voters that live, without this node. The leader has enough to do and comes late. A witness
-/// is a small machine and comes last, but it is part of majorities and may be the only holder left.
+/// The other live voters, in the order in which to ask them. The leader is busy and comes late. A
+/// witness is a small machine and comes last, but it is part of majorities and may be the only
+/// holder left.
 fn voters<S: Runtime>(context: &NodeContext<S>) -> Vec<Process> {
     let Some(view) = context.published.view() else {
         return Vec::new();
@@ -300,7 +301,7 @@ fn others<S: Runtime>(context: &NodeContext<S>) -> Vec<Member> {
     members.filter(is_other).cloned().collect()
 }
 
-/// A connection to a node, made if there is none.
+/// Returns the connection to a node, and dials it if there is none.
 async fn reach<S: Runtime>(context: &Arc<NodeContext<S>>, node: NodeId) -> io::Result<Arc<Peer>> {
     if let Some(peer) = context.directory.connected(node) {
         return Ok(peer);
@@ -321,13 +322,13 @@ struct Pending {
     session: SessionGeneration,
 }
 
-/// Asks a node something; the answer is awaited by [`wait`].
+/// Sends a request to a node; [`wait`] awaits the answer.
 async fn ask<S: Runtime>(
     context: &NodeContext<S>,
     peer: &Arc<Peer>,
     request: Request,
 ) -> io::Result<Pending> {
-    // No other process of this node has had the same one: a late answer to that finds nobody.
+    // A random ticket, so that a late answer to an earlier boot of this node matches no request.
     let mut ticket = [0; 8];
     ticket.copy_from_slice(&context.runtime.entropy()[..8]);
     let ticket = u64::from_le_bytes(ticket);
@@ -337,7 +338,7 @@ async fn ask<S: Runtime>(
     Ok(Pending { answer, session })
 }
 
-/// Waits for an answer, as long as the process that was asked lives and its session goes on.
+/// Waits for an answer, as long as the process that was asked is alive and its session lasts.
 async fn wait<S: Runtime>(
     context: &NodeContext<S>,
     asked: Process,
@@ -346,7 +347,7 @@ async fn wait<S: Runtime>(
 ) -> io::Result<Answer> {
     let end = context.runtime.now() + limit;
     loop {
-        let answer = context.runtime.within(LOOK_AGAIN, &mut pending.answer);
+        let answer = context.runtime.within(CHECK_INTERVAL, &mut pending.answer);
         if let Some(answer) = answer.await {
             return answer.map_err(|_| io::ErrorKind::NotConnected.into());
         }
@@ -378,7 +379,7 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
             let ask = |(place, voter): (usize, Process)| {
                 let turn = u32::try_from((place + 1).saturating_sub(needed)).unwrap_or(0);
                 Box::pin(async move {
-                    context.runtime.sleep(LOOK_AGAIN * turn).await;
+                    context.runtime.sleep(CHECK_INTERVAL * turn).await;
                     while holds(context, voter, slot).await.is_err() {
                         context.runtime.sleep(ASK_AGAIN).await;
                     }
@@ -397,7 +398,7 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
             });
             let changed = async {
                 while voters(context) == live {
-                    context.runtime.sleep(LOOK_AGAIN).await;
+                    context.runtime.sleep(CHECK_INTERVAL).await;
                 }
             };
             agreed.or(changed).await;
@@ -408,12 +409,13 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 }
 
 /// Waits until all other live members, except witnesses without a vote, hold the states that the
-/// host of this node keeps on disk. It is to leave: a node that has just got its vote may still
-/// fetch them, perhaps from here.
+/// host of this node keeps on disk. Called before this node leaves: a newly promoted voter may
+/// still be fetching them, perhaps from here.
 ///
 /// # Errors
-/// [`Error::StateMissing`] when one neither holds a state nor fetches it, cannot store it, or none
-/// is alive, or there is no quorum. Those of [`until_members_are_known`].
+/// [`Error::StateMissing`] when a member neither holds a state nor fetches it, when it cannot store
+/// it, when no other voter is alive, or when there is no quorum. Also the errors of
+/// [`until_members_are_known`].
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Result<(), Error> {
@@ -460,7 +462,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                     let (name, node) = (slot.name.clone(), next.node);
                     return Err(Error::StateMissing { name, node });
                 }
-                context.runtime.sleep(LOOK_AGAIN).await;
+                context.runtime.sleep(CHECK_INTERVAL).await;
             }
             // All other voters are down, and may lack the state when they return.
             if let Some(node) = dependent_voter(context).filter(|_| holders.is_empty()) {
@@ -473,8 +475,8 @@ pub(crate) async fn until_others_hold<S: Runtime>(
     context.tasks.until_stopped(held).await.unwrap_or(Ok(()))
 }
 
-/// Waits while the only voter may have forgotten its learners in a restart. The leave would meet
-/// them later, and give its vote to one that may lack a state.
+/// Waits while the only voter may have forgotten its learners in a restart. The leave would
+/// discover them later, and pass the vote to one that may lack a state.
 ///
 /// # Errors
 /// [`Refusal::StillVotes`], like the leave itself, when no seed answers in time.
@@ -500,8 +502,8 @@ async fn until_members_are_known<S: Runtime>(context: &NodeContext<S>) -> Result
     Ok(())
 }
 
-/// The next node that has to hold a state before this one leaves. No number of other holders
-/// excuses a witness that votes: they may all leave, too, and then it is the only voter.
+/// The next node that has to hold a state before this one leaves. A voting witness must hold it,
+/// however many other nodes do: they may all leave, too, and then it is the only voter.
 fn next_to_hold<S: Runtime>(
     context: &NodeContext<S>,
     holders: &BTreeSet<Process>,
@@ -554,16 +556,16 @@ fn cannot_store(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::StorageFull
 }
 
-/// Whether a fetch has failed at this node's disk. No other failure has a code of the system.
+/// Whether a fetch has failed at this node's disk. No other failure has an OS error code.
 fn is_disk_error(error: &io::Error) -> bool {
     error.raw_os_error().is_some() || error.kind() == io::ErrorKind::StorageFull
 }
 
 fn refused() -> io::Error {
-    io::Error::other("it does not have the state, or gives it to others")
+    io::Error::other("it does not have the state, or is busy sending it to other nodes")
 }
 
-/// Fetches a state as of `index` or later, from one voter after the other until one gives all of
+/// Fetches a state as of `index` or later, from one voter after the other until one delivers all of
 /// it; `None` when the node stops.
 pub(super) async fn fetch<S: Runtime>(
     context: &Arc<NodeContext<S>>,
@@ -644,7 +646,7 @@ async fn fetch_from<S: Runtime>(
             false => PART_TIMEOUT,
         };
         let Answer::Part { bytes, sum } = wait(context, voter, part, limit).await? else {
-            return Err(io::Error::other("it gave the state up"));
+            return Err(io::Error::other("it aborted the transfer"));
         };
         let add = move || arriving.add(&bytes).map(|is_whole| (arriving, is_whole));
         let (added, is_whole) = context.runtime.blocking(add).await??;
@@ -655,7 +657,7 @@ async fn fetch_from<S: Runtime>(
     }
 }
 
-/// A state that is on its way, in a file that no crash leaves behind.
+/// A state being downloaded, into an unlinked file that a crash cannot leave behind.
 struct Download {
     file: File,
     directory: PathBuf,
@@ -683,12 +685,12 @@ impl Download {
         })
     }
 
-    /// Adds a part; whether it was the last one.
+    /// Adds a part. Returns whether it was the last one.
     fn add(&mut self, part: &[u8]) -> io::Result<bool> {
         let part_len = self.size.part as usize;
         self.len += part.len() as u64;
         if part.len() > part_len || self.len > self.size.head.saturating_add(self.size.state) {
-            let longer = "the state is longer than `StateOnDisk::size` has said there";
+            let longer = "the state is longer than the sender's `StateOnDisk::size`";
             return Err(io::Error::other(longer));
         }
         // Other files may have grown since the download began.
@@ -697,7 +699,7 @@ impl Download {
         Ok(part.len() < part_len)
     }
 
-    /// Reads everything again, since that is what the host will get.
+    /// Verifies the checksum by reading the file back, since the host restores from the file.
     fn finish(mut self, expected: u32) -> io::Result<Fetched> {
         let mut sum = 0;
         self.file.rewind()?;
@@ -740,7 +742,7 @@ mod tests {
         part: 4,
     };
 
-    /// What comes of these parts, if the checksum is that of `sent`.
+    /// The result of downloading these parts, if the checksum is that of `sent`.
     fn arrive(size: Size, parts: &[&[u8]], sent: &[&[u8]]) -> io::Result<(Vec<u8>, Vec<u8>)> {
         let directory = tempfile::tempdir().unwrap();
         let mut arriving = Download::new(&directory.path().join("state.part"), size)?;

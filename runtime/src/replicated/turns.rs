@@ -8,17 +8,17 @@ use event_listener::Event;
 
 #[derive(Default)]
 pub(super) struct Turns {
-    /// It is the task's turn, or will be when nobody reads.
+    /// The task has its turn, or waits for the current readers to finish.
     is_taken: AtomicBool,
     reading: AtomicUsize,
     nobody_reads: Event,
     given_back: Event,
-    /// Readers that have met the task's turn, and have not got theirs yet.
+    /// Readers that arrived during the task's turn, and still wait for theirs.
     waiting: AtomicUsize,
     nobody_waits: Event,
 }
 
-/// The task waits until this is dropped: keep it over no `await`.
+/// A read guard. The task waits until it is dropped, so do not hold it across an `await`.
 pub(super) struct Reading(Arc<Turns>);
 
 impl Drop for Reading {
@@ -73,12 +73,12 @@ impl Turns {
         until_zero(&self.reading, &self.nobody_reads).await;
     }
 
-    /// Completes when each reader that has waited reads, or is dropped.
+    /// Completes when each waiting reader has started to read, or is dropped.
     pub(super) async fn until_nobody_waits(&self) {
         until_zero(&self.waiting, &self.nobody_waits).await;
     }
 
-    /// The task's turn is over; whether readers have waited for that.
+    /// Ends the task's turn. Returns whether readers were waiting.
     pub(super) fn give_back(&self) -> bool {
         self.is_taken.store(false, Ordering::SeqCst);
         self.given_back.notify(usize::MAX) > 0

@@ -1,5 +1,5 @@
-//! The task that steps the machines beside the node, and passes on what nodes ask each other about
-//! [large states](crate::replicated::transfer).
+//! The task that steps the state machines for transactions and sessions, and forwards messages
+//! about [large states](crate::replicated::transfer).
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -56,7 +56,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
         return;
     };
     recover(&context, inbox.participant.clone());
-    // A late answer to the last process must not find its ticket here.
+    // Tickets start at random, so that a late answer to the previous process matches none.
     let mut random = [0; 8];
     random.copy_from_slice(&context.runtime.entropy()[..8]);
     let mut task = Task {
@@ -90,7 +90,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
             task.take(event);
         }
         task.tick();
-        // A queue that has events never makes the task wait.
+        // Yield explicitly: receiving from a non-empty queue never does.
         if !inbox.is_empty() {
             yield_now().await;
         }
@@ -100,7 +100,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
     *services.source() = stopped;
 }
 
-/// Asks the host what it had prepared when its last process ended.
+/// Asks the host for the transactions that its previous process left prepared.
 fn recover<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     participant: Option<Arc<dyn AnyParticipant>>,
@@ -174,21 +174,22 @@ async fn finish_at_host<S: Runtime>(
             "the host did not finish a transaction");
         context.tasks.pause(ASK_AGAIN).await;
         if context.mailbox.is_closed() {
-            // The next process finds it in doubt.
+            // The next process finds the transaction in doubt.
             return false;
         }
     }
     true
 }
 
-/// A participant does not ask again about what the log has forgotten, so an operator must act.
+/// Warns of outcomes that the log has forgotten. The participant does not ask for them again, so an
+/// operator must act.
 fn warn_of_forgotten(node: NodeId, command: &TransactionCommand, outcome: Option<&Outcome>) {
     if let TransactionCommand::Resolve { epoch, numbers, .. } = command
         && let Some(Ok(Effect::Transactions(effect))) = outcome
         && let TransactionEffect::Decided { decisions, .. } = effect
         && (decisions.iter()).any(|it| !matches!(it, Decision::Committed | Decision::Aborted))
     {
-        // The log forgets what all have confirmed and whole epochs, or loses them in a recovery.
+        // The log drops fully confirmed outcomes and whole epochs, or loses them in a recovery.
         tracing::warn!(%node, %epoch, ?numbers, "the log does not know how transactions ended");
     }
 }
@@ -198,13 +199,13 @@ struct Task<S: Runtime> {
     participant: Option<Arc<dyn AnyParticipant>>,
     machines: Arc<ServiceMachines>,
     first_ticket: u64,
-    /// Who waits for the end of a transaction.
+    /// The callers that wait for the outcome of a transaction.
     ends: BTreeMap<Ticket, Sender<transaction::Outcome>>,
-    /// Who waits for an answer about a session.
+    /// The callers that wait for an answer about a session.
     answers: BTreeMap<Ticket, Sender<sessions::Answer>>,
     /// When nodes without a connection were dialled last.
     dialled: BTreeMap<NodeId, Time>,
-    /// Until then no further message that does not decode is logged.
+    /// The earliest time of the next warning about a message that does not decode.
     next_warning: Time,
 }
 
@@ -277,8 +278,8 @@ impl<S: Runtime> Task<S> {
         })
     }
 
-    /// A participant that has died since the caller looked. The machine has been told of that
-    /// already, and is not told again.
+    /// Returns a participant that has died since the caller checked. The state machine has already
+    /// received its `Gone`, and gets no second one.
     fn gone(&self, operations: &BTreeMap<Peer, Vec<Payload>>) -> Option<NodeId> {
         let view = self.context.published.view()?;
         let gone = operations.keys().find(|peer| !view.is_live(**peer));
@@ -286,8 +287,8 @@ impl<S: Runtime> Task<S> {
     }
 
     fn on_transaction_message(&mut self, from: NodeId, message: transaction::Message) {
-        // A boot without a participant votes no, so a commit is of what an earlier boot prepared.
-        // A confirmation would let the log forget it before a later boot has carried it out.
+        // A boot without a participant votes no, so an earlier boot prepared this transaction.
+        // Confirming the commit would let the log forget it before a later boot has executed it.
         let is_commit = matches!(message, transaction::Message::Finish { commits: true, .. });
         if !is_commit || self.participant.is_some() {
             self.step_transactions(transaction::Input::Received { from, message });
@@ -419,8 +420,8 @@ impl<S: Runtime> Task<S> {
         });
     }
 
-    /// The host prepares a transaction. Each has a task of its own, so that one that waits for a
-    /// lock never holds up the end of the one that has it.
+    /// Has the host prepare a transaction in a task of its own, so that a transaction that waits
+    /// for a lock never delays the end of the transaction that holds it.
     fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) {
         let (context, participant) = (self.context.clone(), self.participant.clone());
         self.context.tasks.spawn(async move {
@@ -431,15 +432,15 @@ impl<S: Runtime> Task<S> {
             let is_prepared = vote == transaction::Vote::Yes;
             let prepared = transaction::Input::Prepared { transaction, vote };
             let prepared = ServiceEvent::Transactions(prepared);
-            // A node that was started since may have asked the host what is in doubt too early to
-            // find this one. The vote was never sent, so nobody can have committed it.
+            // If the node has stopped, abort: its next boot may have called `in_doubt` too early to
+            // find this transaction. The vote was never sent, so it cannot have committed.
             if !context.services.try_tell(prepared) && is_prepared {
                 finish_at_host(&context, participant, transaction, false).await;
             }
         });
     }
 
-    /// The host finishes a transaction, with as many retries as it needs.
+    /// Has the host commit or abort a transaction, with as many retries as it needs.
     fn finish(&self, transaction: TransactionId, commits: bool) {
         let (context, participant) = (self.context.clone(), self.participant.clone());
         self.context.tasks.spawn(async move {

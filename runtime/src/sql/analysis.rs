@@ -33,8 +33,8 @@ impl SqlDialect {
     }
 }
 
-/// The tables of a statement, by their full names as the statement has them. Names without quotes
-/// are in lower case, except in MySQL.
+/// The tables of a statement, qualified as they are in the statement. Names without quotes are in
+/// lower case, except in MySQL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Tables {
@@ -44,7 +44,7 @@ pub struct Tables {
     pub write: BTreeSet<String>,
 }
 
-/// What a statement does: its tables, or why they are unknown.
+/// The result of analysing a statement: its tables, or why they are unknown.
 pub type Analysis = Result<Tables, Unknown>;
 
 /// Why the tables of a statement are unknown.
@@ -64,7 +64,7 @@ pub enum Unknown {
     #[error("{0} means different things to different databases")]
     Ambiguous(&'static str),
     /// The statement cannot be parsed.
-    #[error("it is not understood: {0}")]
+    #[error("it cannot be parsed: {0}")]
     Syntax(String),
     /// The statement calls a function that may have side effects.
     #[error("the function {0} may change something")]

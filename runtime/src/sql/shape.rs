@@ -1,22 +1,23 @@
 //! The shape of a statement: the same statement with placeholder literals, without comments, and
 //! with each list of literals cut to one item. It has the same tables, and all statements that a
-//! program makes of one template share it.
+//! program builds from one template share it.
 //!
 //! ```text
 //! INSERT INTO t (a, b) VALUES (1, 'x'), (2, 'it''s') -- two
 //! INSERT INTO t(a,b)VALUES(0)
 //! ```
 //!
-//! One pass, linear, without recursion. Where the end of a literal depends on a database that
-//! the dialect does not name, there is no shape: data to one would be a statement to another.
+//! One pass, linear, without recursion. Where the end of a literal depends on a database that the
+//! dialect does not name, there is no shape: one database would read as data what another one
+//! executes.
 
 use super::analysis::{SqlDialect, Unknown};
 
 /// Longest shape, in bytes.
 const SHAPE_BYTES_MAX: usize = 16 * 1024;
-/// Words, operators and parentheses of a shape.
+/// The maximum number of tokens in a shape.
 const TOKENS_MAX: usize = 1500;
-/// Parentheses inside each other.
+/// The maximum nesting depth of parentheses.
 const DEPTH_MAX: usize = 40;
 
 /// The shape of a statement.
@@ -52,7 +53,7 @@ struct Scanner<'a> {
     has_gap: bool,
 }
 
-/// What the shape ends in.
+/// Whether the shape currently ends in a list of literals.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum List {
     None,
@@ -128,14 +129,14 @@ impl Scanner<'_> {
         let text = line.strip_suffix(b"\r").unwrap_or(line);
         if text.contains(&b'\r') {
             return Err(Unknown::Ambiguous(
-                "a comment that only some databases end there",
+                "a carriage return inside a line comment",
             ));
         }
         self.skip(line.len());
         Ok(())
     }
 
-    /// MySQL wants a space or a control character behind the dashes.
+    /// MySQL requires a space or a control character after the dashes.
     fn is_dash_comment(&self) -> bool {
         let third = self.rest().get(2).copied().unwrap_or(b' ');
         self.dialect != SqlDialect::MySql || third == b' ' || third.is_ascii_control()
@@ -165,13 +166,13 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    /// A text between `quote`s; a doubled one does not end it.
+    /// Scans a string literal between `quote`s; a doubled quote does not end it.
     fn text(&mut self, quote: u8, has_escapes: bool) -> Result<(), Unknown> {
         let (rest, mut at) = (self.rest(), 1);
         let has_escapes = has_escapes || self.is_escape_text();
         loop {
             match rest.get(at) {
-                None => return Err(Unknown::Syntax("a text does not end".into())),
+                None => return Err(Unknown::Syntax("a string literal does not end".into())),
                 Some(b'\\') if has_escapes => at += 2,
                 Some(b'\\') if self.dialect == SqlDialect::Generic => {
                     if rest.get(at + 1) == Some(&quote) {
@@ -223,13 +224,13 @@ impl Scanner<'_> {
         matches!(self.dialect, SqlDialect::PostgreSql | SqlDialect::Generic)
     }
 
-    /// `$1`, or a text between `$$` or `$tag$`.
+    /// `$1`, or a string literal between `$$` or `$tag$`.
     fn dollar(&mut self) -> Result<(), Unknown> {
         let rest = &self.sql[self.at..];
         let tag = rest[1..].find(|it: char| !it.is_alphanumeric() && it != '_');
         let tag = tag.map_or(rest.len(), |len| len + 1);
         if tag > 1 && rest.as_bytes()[1].is_ascii_digit() {
-            // To SQLite, `$1::a(` is such a parameter as `@a(` in `word`.
+            // To SQLite, `$1::a(` begins a parameter, like `@a(` in `word`.
             let next = rest[tag..].bytes().find(|it| !is_word(*it) || *it == b'$');
             if self.dialect == SqlDialect::Generic && next == Some(b'(') {
                 return Err(Unknown::Ambiguous("a parameter before a parenthesis"));
@@ -244,7 +245,7 @@ impl Scanner<'_> {
         let quote = &rest[..=tag];
         let Some(len) = rest[quote.len()..].find(quote) else {
             return Err(Unknown::Syntax(
-                "a text between dollar signs does not end".into(),
+                "a dollar-quoted string does not end".into(),
             ));
         };
         self.at += len + 2 * quote.len();
@@ -277,7 +278,7 @@ impl Scanner<'_> {
                 }
             }
         }
-        // Behind a colon stands the type of a cast, or the end of a slice.
+        // A colon is followed by the type of a cast, or the end of a slice.
         if rest.get(at).is_some_and(|it| is_word(*it) && *it != b':') {
             return Err(Unknown::Ambiguous("a number that runs into a word"));
         }
@@ -297,7 +298,7 @@ impl Scanner<'_> {
     }
 
     fn word(&mut self) -> Result<(), Unknown> {
-        // In `a@@$$b$$`, an operator ends and a text begins.
+        // In `a@@$$b$$`, an operator ends and a string literal begins.
         let ends = |pair: &[u8]| {
             !is_word(pair[1]) || matches!(pair, [b'@' | b':', b'$']) && self.has_dollar_quotes()
         };
@@ -332,7 +333,7 @@ impl Scanner<'_> {
         match mark {
             b'(' => self.depth += 1,
             b')' => self.depth = self.depth.saturating_sub(1),
-            // Two minus signs of MySQL would begin a comment if a gap came behind them.
+            // Two minus signs of MySQL would begin a comment if a gap followed them.
             b'-' => self.has_gap |= self.shape.ends_with('-'),
             _ => {}
         }
@@ -364,7 +365,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// A parameter is a number that runs into no word beside it.
+    /// Replaces a parameter by a number, with gaps so that it merges with no adjacent word.
     fn parameter(&mut self, bytes: usize) {
         self.skip(bytes);
         self.literal(NUMBER);
@@ -398,7 +399,7 @@ impl Scanner<'_> {
         self.has_gap = false;
     }
 
-    /// A gap is one space, and none beside what stands alone anyway.
+    /// Writes a gap as one space, or as nothing next to punctuation that separates tokens anyway.
     fn separate(&mut self, next: u8) {
         let last = self.shape.as_bytes().last().copied();
         if self.has_gap && last.is_some_and(|last| !is_solid(last) && !is_solid(next)) {

@@ -1,7 +1,7 @@
 //! Walks the tree of a statement and collects its tables.
 //!
 //! A name defined by `WITH` is not a table, but only where the name is visible: not in its own
-//! body, unless that is recursive, and not in what stands before it.
+//! body, unless that is recursive, and not in the definitions before it.
 //!
 //! ```sql
 //! WITH users AS (SELECT * FROM users WHERE active) SELECT * FROM users   -- reads the table users
@@ -94,12 +94,12 @@ pub(super) const VOLATILE: &[&str] = &[
     "txid_current",
 ];
 
-/// Enough for the parser to nest as deep as a shape has words: it takes up to 40 KB each time in a
-/// build without optimisation. Only what is used of it takes memory.
+/// Enough stack for one level of recursion per word of a shape: a level takes up to 40 KB in an
+/// unoptimised build. Only the used part occupies memory.
 const STACK_BYTES: usize = 64 << 20;
 
-/// The tables of all statements of a shape. Somebody else may have written it to bring this process
-/// down, so the parser does not run on the stack of a task.
+/// The tables of all statements of a shape. An attacker may have crafted it to overflow the stack,
+/// so the parser does not run on the stack of a task.
 pub(super) fn of(shape: &str, dialect: SqlDialect, volatile: &BTreeSet<String>) -> Analysis {
     stacker::grow(STACK_BYTES, || parse(shape, dialect, volatile))
 }
@@ -186,20 +186,20 @@ struct Finder<'a> {
     is_transaction: bool,
     /// The queries around the current place, the innermost last.
     scopes: Vec<Scope>,
-    /// How many expressions stand around it.
+    /// How many expressions enclose the current place.
     expressions: usize,
-    /// Where names stand that are no tables: of table functions, and aliases.
+    /// The addresses of names that are not tables: table functions and aliases.
     others: Vec<usize>,
     tables: Tables,
 }
 
 struct Scope {
-    /// What its `WITH` names, and where the bodies are.
+    /// The names that its `WITH` defines, with the addresses of their bodies.
     names: Vec<(String, usize)>,
     is_recursive: bool,
     /// How many of the names can be used at the current place.
     visible: usize,
-    /// How many of the outer scope's could be, behind this query.
+    /// The outer scope's `visible`, to restore after this query.
     visible_outside: usize,
     /// `FOR UPDATE` locks its tables.
     is_locked: bool,
@@ -251,7 +251,7 @@ impl Finder<'_> {
 
     fn name(&self, name: &ObjectName) -> Option<String> {
         let parts = name.0.iter().map(|part| match part {
-            // A text in place of a name: the shape does not say which.
+            // A string literal in place of a name: the shape has dropped its value.
             ObjectNamePart::Identifier(ident) if ident.quote_style == Some('\'') => None,
             ObjectNamePart::Identifier(ident) => Some(self.fold(ident)),
             ObjectNamePart::Function(_) => None,
@@ -286,16 +286,16 @@ impl Finder<'_> {
                 Some(it) if self.is_named_by_with(&it) => ControlFlow::Continue(()),
                 _ => self.write(name),
             },
-            // What is joined with the changed table as a query is only read.
+            // A subquery that is joined with the changed table is only read.
             TableFactor::Derived { .. } => ControlFlow::Continue(()),
             TableFactor::NestedJoin {
                 table_with_joins, ..
             } => self.write_joined(table_with_joins),
-            _ => ControlFlow::Break(Unknown::Other("it changes something else than a table")),
+            _ => ControlFlow::Break(Unknown::Other("it changes something other than a table")),
         }
     }
 
-    /// What is changed without a join is a table, also where a `WITH` has the same name.
+    /// A write target without a join is a table, even if a `WITH` defines the same name.
     fn write_target(&mut self, target: &TableFactor) -> Flow {
         match target {
             TableFactor::Table {
@@ -315,8 +315,8 @@ impl Finder<'_> {
         joined.try_for_each(|join| self.write_factor(&join.relation))
     }
 
-    /// The table that a FROM clause gives this name. If several fit, only the database can tell:
-    /// it knows their columns and the default schema.
+    /// Marks as written the table that has this name in the FROM clause. If several fit, only the
+    /// database can tell: it knows their columns and the default schema.
     fn write_called(&mut self, from: &[TableWithJoins], called: &[ObjectNamePart]) -> Flow {
         let mut fitting = Vec::new();
         let mut left: Vec<&TableWithJoins> = from.iter().collect();
@@ -343,15 +343,15 @@ impl Finder<'_> {
         }
         match fitting[..] {
             [factor] => self.write_factor(factor),
-            [] => ControlFlow::Break(Unknown::Other("it changes what it does not name")),
+            [] => ControlFlow::Break(Unknown::Other("it changes a table not in its FROM")),
             _ => ControlFlow::Break(Unknown::Other(
                 "several tables have the name that it changes",
             )),
         }
     }
 
-    /// In MySQL a join can be changed. The columns say which of its tables are; without a
-    /// qualifier, any may be.
+    /// MySQL can update a join. The assigned columns determine which of its tables change; an
+    /// unqualified column may belong to any of them.
     fn write_updated(&mut self, update: &Update) -> Flow {
         // The parser reads `UPDATE IGNORE orders` as the table `IGNORE` with the alias `orders`.
         if matches!(self.dialect, SqlDialect::MySql | SqlDialect::Generic)
@@ -570,7 +570,7 @@ impl Visitor for Finder<'_> {
             Statement::Query(_) | Statement::Explain { .. } => ControlFlow::Continue(()),
             Statement::Insert(it) => match &it.table {
                 TableObject::TableName(name) => self.write(name),
-                _ => ControlFlow::Break(Unknown::Other("it inserts into something else")),
+                _ => ControlFlow::Break(Unknown::Other("it does not insert into a table")),
             },
             Statement::Update(it) => self.write_updated(it),
             Statement::Delete(it) => self.write_deleted(it),
@@ -615,7 +615,7 @@ impl Visitor for Finder<'_> {
                 ControlFlow::Break(Unknown::Other("a transaction belongs to its session"))
             }
             _ => ControlFlow::Break(Unknown::Other(
-                "it does something else than to read and change tables",
+                "it does something other than read and write tables",
             )),
         }
     }

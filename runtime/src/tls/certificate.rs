@@ -1,6 +1,6 @@
 //! The fields of a certificate that the verifier does not hand out: serial number and validity
-//! (RFC 5280 §4.1.2.2, §4.1.2.5). Read from DER that the verifier has accepted, or is about to
-//! judge; anything else reads as nothing.
+//! (RFC 5280 §4.1.2.2, §4.1.2.5). They are read from DER that the verifier has accepted or is about
+//! to check. Malformed DER yields `None`.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -57,7 +57,7 @@ impl Certificate {
     }
 }
 
-/// What is left of some DER, read element by element.
+/// The remaining DER bytes, read element by element.
 #[derive(Clone, Copy)]
 struct Der<'a>(&'a [u8]);
 
@@ -147,7 +147,7 @@ fn moment((tag, text): (u8, &[u8])) -> Option<u64> {
     seconds(year, rest)
 }
 
-/// From a year and `MMDDHHMMSS`. What was before 1970 counts as 1970.
+/// From a year and `MMDDHHMMSS`. A time before 1970 counts as 1970.
 fn seconds(year: u64, rest: &str) -> Option<u64> {
     let part = |at: usize| -> Option<u64> { rest.get(at..at + 2)?.parse().ok() };
     let (month, day) = (part(0)?, part(2)?);
@@ -157,7 +157,7 @@ fn seconds(year: u64, rest: &str) -> Option<u64> {
     if year < 1970 {
         return Some(0);
     }
-    // Years from March on, so that a leap day ends one.
+    // Years start in March here, so that a leap day is the last day of a year.
     let (year, month) = if month > 2 {
         (year, month - 3)
     } else {

@@ -1,8 +1,8 @@
-//! Who may be at the other end: a chain to our authorities that is valid now, and a name in our
-//! cluster.
+//! Peer verification: the certificate must chain to our authorities, be valid now, and have a name
+//! in our cluster.
 //!
-//! The same rule on both sides. Which *node* of the cluster it is gets compared later, where a
-//! certain one is expected.
+//! Client and server apply the same rule. The node id is checked later, where a specific node is
+//! expected.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(crate) enum NameRefused {
     Unnamed(NameProblem),
     #[error("cluster id mismatch (ours \"{ours}\", theirs \"{theirs}\")")]
     Cluster { ours: ClusterId, theirs: ClusterId },
-    #[error("{0} is not on the list of those who are let in")]
+    #[error("{0} is not listed in `identity.allow_only`")]
     NotAllowed(Holder),
     #[error("the certificate of {holder} with serial number {serial} is revoked")]
     Revoked { holder: Holder, serial: String },

@@ -32,14 +32,14 @@ impl WriteBuffer {
         self.len = 0;
     }
 
-    /// Moves everything behind what `other` holds.
+    /// Moves all bytes to the end of `other`.
     pub(crate) fn append_to(&mut self, other: &mut WriteBuffer) {
         other.room(self.len).copy_from_slice(self.bytes());
         other.commit(self.len);
         self.clear();
     }
 
-    /// Room for this many bytes behind what is there.
+    /// Free space for this many bytes after the current contents.
     pub(super) fn room(&mut self, bytes: usize) -> &mut [u8] {
         let end = self.len + bytes;
         if self.bytes.len() < end {

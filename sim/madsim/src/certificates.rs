@@ -1,4 +1,4 @@
-//! Certificates of a run. The simulated wall clock stands at some moment of about 2022; these are
+//! Certificates of a run. The simulated wall clock shows a time around 2022; these are
 //! valid then and now.
 
 use std::collections::BTreeMap;

@@ -23,7 +23,7 @@ struct SimNode {
     handle: NodeHandle,
 }
 
-/// All nodes, and what is wrong with them.
+/// All nodes, and the active faults.
 pub struct Cluster {
     machines: BTreeMap<u64, SimNode>,
     down: BTreeSet<u64>,
@@ -32,7 +32,7 @@ pub struct Cluster {
     /// Each paused node, and the fault that paused it last.
     paused: BTreeMap<u64, usize>,
     started: Instant,
-    /// What has been observed.
+    /// The shared record of observations.
     pub record: Arc<Mutex<Record>>,
 }
 
@@ -146,7 +146,7 @@ impl Cluster {
         !self.down.contains(&node)
     }
 
-    /// Runs a task on a node, whose connections it then dials from.
+    /// Runs a task on a node, so that the task dials from that node's address.
     pub async fn run_on(&self, node: u64, task: impl Future<Output = ()> + Send + 'static) {
         if let Some(machine) = self.machines.get(&node) {
             let _killed = machine.handle.spawn(task).await;
@@ -184,7 +184,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a paused node go on.
+    /// Resumes the tasks of a paused node.
     pub fn resume(&mut self, node: u64) {
         if let Some(machine) = self.paused.remove(&node).and(self.machine(node)) {
             Handle::current().resume(machine);

@@ -1,4 +1,4 @@
-//! A disk in memory that survives its node: what is not synced when the node is killed is lost.
+//! A disk in memory that survives its node: unsynced writes are lost when the node is killed.
 
 use std::io;
 use std::path::PathBuf;

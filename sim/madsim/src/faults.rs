@@ -6,14 +6,14 @@ use quorate_sim::plan::{Fault, NetworkLinks, PartitionMember, ScheduledFault, Wh
 
 use crate::cluster::Cluster;
 
-/// What is to be done at some moment.
+/// A scheduled action of the run.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// A fault of the plan, with its index.
     ScheduledFault(usize, ScheduledFault),
-    /// A fault that lasts a while is over.
+    /// The end of the timed fault with this index.
     Over(usize),
-    /// The return of a crashed node.
+    /// The restart of a crashed node.
     Restart(u64),
 }
 

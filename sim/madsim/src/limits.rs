@@ -17,7 +17,7 @@ pub const LIMITS: Limits = Limits {
 
 fn fault(fault: &Fault) -> Option<&'static str> {
     match fault {
-        Fault::Crash(_, crash) if crash.silent => Some("its network tells the others"),
+        Fault::Crash(_, crash) if crash.silent => Some("its peers notice every crash"),
         Fault::Crash(_, crash) => match (crash.moment, crash.disk_outcome) {
             (CrashPoint::Now, DiskOutcome::Lost) => None,
             (CrashPoint::Now, DiskOutcome::Torn) => Some("its disk never tears a record"),
@@ -31,14 +31,14 @@ fn fault(fault: &Fault) -> Option<&'static str> {
                 | CrashPoint::VoteSent(_)
                 | CrashPoint::Synced(_),
                 _,
-            ) => Some("it crashes a node at a time, not at a moment of its work"),
+            ) => Some("it crashes a node only at a given time, not within a step"),
         },
         Fault::Network(..) | Fault::Calm(_) => Some("its links are all alike and never change"),
         Fault::SlowDisk(..) | Fault::StallDisk(_) => Some("its disk has one speed"),
         Fault::FailDisk(_) | Fault::FlipBit(_) => Some("its disk never fails"),
-        Fault::HalfOpen(_) => Some("its connections are whole or closed"),
-        Fault::Reset(_) => Some("it cannot break a connection alone"),
-        Fault::Stall(_) => Some("its network delivers what it holds in steps"),
+        Fault::HalfOpen(_) => Some("its connections are never half-open"),
+        Fault::Reset(_) => Some("it cannot reset a single connection"),
+        Fault::Stall(_) => Some("its network cannot release held data in one burst"),
         Fault::SlowCpu(..) => Some("its processors are all alike"),
         Fault::Drift(..) | Fault::Jump(..) => Some("its nodes have one clock"),
         Fault::Restart(_, back) if back.moved => Some("its nodes keep their addresses"),
@@ -47,8 +47,8 @@ fn fault(fault: &Fault) -> Option<&'static str> {
             Some("only the crash decides what a disk keeps")
         }
         Fault::Mend(_) => Some("it heals all nodes or none"),
-        Fault::Hostile(..) => Some("its nodes all tell the truth"),
-        Fault::Join(_) | Fault::Ask(..) => Some("its nodes all join and are asked nothing"),
+        Fault::Hostile(..) => Some("its nodes are all honest"),
+        Fault::Join(_) | Fault::Ask(..) => Some("its nodes all join and take no commands"),
         Fault::Cut(_)
         | Fault::Heal(_)
         | Fault::Partition(_)
@@ -59,7 +59,7 @@ fn fault(fault: &Fault) -> Option<&'static str> {
 }
 
 fn claim(expectation: &Expectation) -> Option<&'static str> {
-    const AT_THE_END: &str = "it looks at such numbers only at the end";
+    const AT_THE_END: &str = "it checks such counts only at the end";
     match (&expectation.claim, expectation.when) {
         (Claim::Count(Count::Leaders | Count::Acknowledged | Count::Stale, ..), When::By(_)) => {
             None
@@ -81,7 +81,7 @@ fn claim(expectation: &Expectation) -> Option<&'static str> {
             | Claim::Refused(_)
             | Claim::Process(..),
             _,
-        ) => Some("it does not watch that"),
+        ) => Some("it does not observe that"),
     }
 }
 
@@ -99,7 +99,7 @@ fn head(plan: &Plan) -> Vec<(&'static str, &'static str)> {
     if plan.heal.is_none() {
         found.push((
             "heal",
-            "its checks need one, to know when all must be well again",
+            "its checks need one, to know when the cluster must recover",
         ));
     }
     if plan.disk != quiet.disk {
@@ -127,7 +127,7 @@ fn head(plan: &Plan) -> Vec<(&'static str, &'static str)> {
         found.push(("readers", "it has none"));
     }
     if plan.workload.messages != quiet.workload.messages {
-        found.push(("messages", "its hosts send only what `senders` do"));
+        found.push(("messages", "its hosts send messages only through `senders`"));
     }
     if plan.mutant.is_some() {
         found.push(("mutant", "its build has no mutants"));

@@ -38,7 +38,7 @@ use quorate_sim::scenarios;
 /// Exit code of a violation.
 #[cfg(madsim)]
 const VIOLATION: u8 = 1;
-/// Exit code of a wrong call.
+/// Exit code of a usage error.
 const USAGE: u8 = 2;
 
 #[derive(Debug, Parser)]
@@ -53,16 +53,16 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum CliCommand {
-    /// Name the scenarios.
+    /// List the built-in scenarios.
     List,
     /// Run a scenario or a plan file.
     Run {
-        /// Its name, or the path of a scenario or plan file.
+        /// The name of a scenario, or the path of a scenario or plan file.
         what: String,
-        /// The seed; without it the one that the file names, or 1.
+        /// The seed. Defaults to the one in the file, or 1.
         #[arg(long)]
         seed: Option<u64>,
-        /// One JSON object.
+        /// Print the report as one JSON object.
         #[arg(long)]
         json: bool,
     },

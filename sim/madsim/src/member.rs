@@ -31,7 +31,7 @@ pub struct NodeFixture {
     pub node: u64,
     /// The size of the cluster.
     pub nodes: u64,
-    /// The first this many vote.
+    /// Nodes 1 to `voters` are the initial voters.
     pub voters: u64,
     /// The plan's seed.
     pub seed: u64,
@@ -61,7 +61,7 @@ pub struct Client {
     pub request: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
-    /// It has been told to end.
+    /// The client stops after its current request.
     pub stopping: bool,
     /// A request is under way.
     pub busy: bool,

@@ -27,7 +27,7 @@ pub fn on_a_fresh_thread(plan: Plan) -> Report {
     match thread.map(std::thread::JoinHandle::join) {
         Ok(Ok(report)) => report,
         Ok(Err(panic)) => std::panic::resume_unwind(panic),
-        Err(error) => panic!("no thread to run on: {error}"),
+        Err(error) => panic!("cannot spawn the simulation thread: {error}"),
     }
 }
 

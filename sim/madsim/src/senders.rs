@@ -1,7 +1,8 @@
 //! The message workload on the shipped runtime: messages, requests and streams between all hosts.
 //!
-//! It runs what `des` does not have: the first dial of a send, the inbox with its quotas, and the
-//! buffers of long messages and streams. Each send has a number, and bytes that follow from it.
+//! It covers code that `des` does not run: the first dial of a send, the inbox with its quotas, and
+//! the buffers of long messages and streams. Each send has a number, from which its bytes are
+//! derived.
 //!
 //! * I1: a send arrives at most once, and whole.
 //! * I2: a send whose error says that it was not done never arrives. One that succeeded arrives,
@@ -77,7 +78,7 @@ impl Sends {
         self.boot(node) == boot
     }
 
-    /// Whether a sender still waits, or a receiver has not read what it has confirmed.
+    /// Whether a sender still waits, or a receiver has not read a send that it acknowledged.
     pub fn are_pending(&self) -> bool {
         self.all.iter().any(|it| match it.outcome {
             None => self.runs(it.ends[0]),
@@ -178,7 +179,7 @@ async fn read_stream(host: NodeFixture, mut stream: IncomingStream, senders: Sen
     on_arrived(&host, &bytes);
 }
 
-/// Sends a host as much at once as its inbox has room for (I3).
+/// Sends a host enough long messages at once to fill its inbox (I3).
 pub async fn fill_inbox(host: &NodeFixture, manager: &ClusterNetworkManager, to: u64) {
     let sends = [(); 2].map(|()| {
         let sends = &mut lock(&host.record).sends;
@@ -192,7 +193,7 @@ pub async fn fill_inbox(host: &NodeFixture, manager: &ClusterNetworkManager, to:
     for (number, sent) in sends {
         let result = timeout(ATTEMPT * 10, sent).await.ok().and_then(Result::ok);
         if result != Some(Ok(())) {
-            let what = format!("the idle n{to} takes no long message: {result:?}");
+            let what = format!("the idle n{to} does not accept a long message: {result:?}");
             lock(&host.record).violate("link_memory_bounded", what);
         }
         on_ended(host, number, result);
@@ -208,7 +209,7 @@ fn on_arrived(host: &NodeFixture, bytes: &[u8]) {
         }
         Some(_) | None => {
             let what = format!(
-                "n{} reads {} bytes that nobody sent",
+                "n{} reads {} bytes that match no send",
                 host.node,
                 bytes.len()
             );

@@ -35,7 +35,7 @@ impl Bank {
         Bank { account, record }
     }
 
-    /// What is on the account.
+    /// The sum of the committed changes.
     pub fn balance(&self) -> i64 {
         lock(&self.account).balance
     }
@@ -85,7 +85,7 @@ impl Participant for Bank {
     }
 }
 
-/// A host sends money to the next two, again and again.
+/// Repeatedly transfers money from a host to the next two hosts.
 pub async fn transfer(host: NodeFixture, manager: ClusterNetworkManager, interval: Duration) {
     for amount in 1_i64.. {
         sleep(interval).await;
@@ -108,7 +108,7 @@ pub async fn transfer(host: NodeFixture, manager: ClusterNetworkManager, interva
     }
 }
 
-/// A client counts its requests in a session, each at another node than the one before.
+/// A client counts its requests in a session, and sends each to the next node.
 pub async fn count(client: u64, hosts: Vec<NodeFixture>, interval: Duration) {
     let (mut session, mut request) = (None, 1);
     for host in hosts
@@ -132,7 +132,7 @@ pub async fn count(client: u64, hosts: Vec<NodeFixture>, interval: Duration) {
                 lock(&host.record).lost(client, host.nodes);
                 (session, request) = (None, 1);
             }
-            // It is tried again elsewhere.
+            // The client retries on the next node.
             Ok(Err(_)) | Err(_) => {}
         }
     }
@@ -160,7 +160,7 @@ async fn ask(
     Ok((session.id(), reply))
 }
 
-/// The number that eight bytes stand for, and 0 for a state that was never saved.
+/// Decodes a little-endian `u64`. Returns 0 for a state that was never saved.
 fn number(bytes: &[u8]) -> u64 {
     bytes.try_into().map_or(0, u64::from_le_bytes)
 }

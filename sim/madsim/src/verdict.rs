@@ -1,4 +1,4 @@
-//! What was observed through the public API, and what must hold of it.
+//! Records observations made through the public API, and checks them.
 //!
 //! The checkers of `des` see inside the state machines. These checks see only what a host sees, and
 //! report violations under the same names.
@@ -39,7 +39,7 @@ pub struct Record {
     transfers: BTreeMap<u64, bool>,
     /// Transfers begun.
     pub begun: u64,
-    /// What the hosts have sent each other.
+    /// The sends between the hosts.
     pub sends: Sends,
     violations: Vec<(&'static str, String)>,
 }
@@ -88,11 +88,11 @@ impl Record {
         self.trace(&format!("n{node} request {request} accepted {accepted}"));
     }
 
-    /// A host is told how a transaction ended.
+    /// A participant commits or aborts a transaction.
     pub fn ended(&mut self, transaction: TransactionId, commits: bool) {
         let known = *self.transactions.entry(transaction).or_insert(commits);
         if known != commits {
-            let text = format!("{transaction} is committed here and aborted there");
+            let text = format!("{transaction} is reported as both committed and aborted");
             self.violate("transfers_agree", text);
         }
     }
@@ -100,12 +100,12 @@ impl Record {
     /// A participant or the client learns how a transfer ended.
     pub fn transfer_ended(&mut self, transfer: u64, commits: bool) {
         if *self.transfers.entry(transfer).or_insert(commits) != commits {
-            let text = format!("transfer {transfer} is committed here and aborted there");
+            let text = format!("transfer {transfer} is reported as both committed and aborted");
             self.violate("transfers_agree", text);
         }
     }
 
-    /// A client is told how many requests its session has seen.
+    /// A client gets a reply: the number of requests that its session has counted.
     pub fn counted(&mut self, client: u64, request: u64, reply: u64) {
         self.counted += 1;
         self.trace(&format!("client {client} request {request} counts {reply}"));
@@ -130,7 +130,7 @@ impl Record {
         self.violations.push((checker, what));
     }
 
-    /// Who leads the highest term known.
+    /// The leader of the highest known term.
     pub fn leader(&self) -> Option<u64> {
         self.leaders.last_key_value().map(|(_, leader)| leader.0)
     }
@@ -155,12 +155,12 @@ pub struct Report {
     committed: usize,
     counted: u64,
     arrived: usize,
-    /// Checker and text.
+    /// The checker name and the message of each violation.
     pub violations: Vec<(&'static str, String)>,
 }
 
 impl Report {
-    /// Prints it.
+    /// Prints the report to stdout, as text or as JSON.
     pub fn print(&self, json: bool) {
         if json {
             let violations = self.violations.iter();
@@ -308,7 +308,7 @@ async fn check_registers(cluster: &Cluster, node: u64, found: &mut Found) {
     let version = written.map_or(0, |register| register.version);
     let acknowledged = member::lock(&node_fixture.client).acknowledged;
     if version != acknowledged {
-        let text = format!("n{node}: {acknowledged} acknowledged, {version} in the register");
+        let text = format!("n{node}: {acknowledged} writes acknowledged, but {version} applied");
         found.push(("acknowledged_survive", text));
     }
 }
@@ -321,7 +321,7 @@ fn check_accounts(plan: &Plan, cluster: &Cluster, found: &mut Found) {
     let sum: i64 = banks.iter().map(|bank| bank.balance()).sum();
     let open: usize = banks.iter().map(|bank| bank.open_transactions()).sum();
     if sum != 0 || open > 0 {
-        let text = format!("{open} transactions are open at the end, and {sum} is on all accounts");
+        let text = format!("at the end, {open} transactions are open and accounts sum to {sum}");
         found.push(("transfers_agree", text));
     }
     let record = member::lock(&cluster.record);
@@ -332,11 +332,11 @@ fn check_accounts(plan: &Plan, cluster: &Cluster, found: &mut Found) {
         ));
     }
     if plan.workload.sessions.is_some() && record.counted == 0 {
-        found.push(("sessions_go_on", "no request was counted".to_string()));
+        found.push(("sessions_go_on", "no session request succeeded".to_string()));
     }
 }
 
-/// SWIM: once healed, everyone is alive for everyone.
+/// SWIM: once healed, every node sees every node as alive.
 async fn check_members(cluster: &Cluster, node: u64, found: &mut Found) {
     let Some(manager) = cluster.manager(node) else {
         return;
@@ -351,7 +351,7 @@ async fn check_members(cluster: &Cluster, node: u64, found: &mut Found) {
     }
 }
 
-/// A write under an epoch that is over is refused.
+/// Checks that a write under a stale epoch is refused.
 async fn check_fencing(cluster: &Cluster, found: &mut Found) {
     for node in cluster.nodes() {
         let Some(node_fixture) = cluster.node_fixture(node) else {
@@ -359,7 +359,8 @@ async fn check_fencing(cluster: &Cluster, found: &mut Found) {
         };
         match member::write_under_the_first_epoch(node_fixture).await {
             Some((true, outcome)) => {
-                found.push(("no_stale_epoch_write", format!("n{node}: {outcome}")));
+                let text = format!("n{node} accepted a write under a stale epoch: {outcome}");
+                found.push(("no_stale_epoch_write", text));
             }
             Some((false, _)) => member::lock(&cluster.record).refused += 1,
             None => {}

@@ -33,7 +33,7 @@ pub fn shrinking(threads: usize, progress: impl Fn(&str)) -> Outcome {
         };
         let begun = Instant::now();
         let Some(shrunk) = shrink::shrink(&plan, config) else {
-            let problem = format!("{name}: seed {seed} fails no more");
+            let problem = format!("{name}: seed {seed} no longer fails");
             outcome.problems.push(problem);
             continue;
         };

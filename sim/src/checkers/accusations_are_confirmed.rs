@@ -1,6 +1,6 @@
 //! A node adopts another member's suspicion only if at least two members found the target silent.
-//! An isolated node suspects everybody without confirmation; when it returns, healthy members must
-//! not start to suspect each other.
+//! An isolated node suspects every member without confirmation; when it returns, healthy members
+//! must not start to suspect each other.
 
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::membership::Evidence;
@@ -15,7 +15,7 @@ pub fn check(by: NodeId, suspect: Peer, evidence: &Evidence) -> Verdict {
     let accuser = evidence.accuser;
     must!(
         accuser == by || evidence.names().count() > 1,
-        "{by} suspects {suspect} on the word of {accuser}, which nobody confirmed"
+        "{by} suspects {suspect} on a report of {accuser} that no other member confirmed"
     )
 }
 

@@ -12,7 +12,7 @@ use super::Verdict;
 pub fn check(node: NodeId, accused: Incarnation, after: Incarnation) -> Verdict {
     must!(
         after > accused,
-        "{node} hears its incarnation {accused} accused and stays at {after}"
+        "{node} does not refute an accusation of its incarnation {accused}: it stays at {after}"
     )
 }
 

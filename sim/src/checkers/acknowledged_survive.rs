@@ -14,7 +14,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A client was told that its request took effect.
+    /// A client got an acknowledgement of its request.
     ///
     /// # Errors
     /// The same request was acknowledged at another index before.
@@ -61,7 +61,7 @@ impl Checker {
             Some(((client, request), _)) => {
                 format!("{node} lost {client} {request}, acknowledged at {at}")
             }
-            None => format!("{node} lost what was acknowledged at {at}"),
+            None => format!("{node} lost the write acknowledged at {at}"),
         }
     }
 }

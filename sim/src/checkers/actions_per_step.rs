@@ -10,7 +10,8 @@ use quorate_core::wire::Message;
 use super::Verdict;
 
 /// Actions of one step in a cluster of this many nodes. The largest legal bursts are a leader's
-/// appends to all followers, the answers to all waiting proposals, and what waited behind one sync.
+/// appends to all followers, the answers to all waiting proposals, and the messages that waited for
+/// one sync.
 #[must_use]
 pub fn actions_max(nodes: usize) -> usize {
     1_000 + 4 * nodes
@@ -37,7 +38,7 @@ pub fn check(actions: &[Action], nodes: usize) -> Verdict {
     let actions = actions.len() - decided;
     must!(
         actions - commands <= actions_max(nodes) && commands <= COMMANDS_MAX,
-        "one step asked for {actions} actions"
+        "one step emitted {actions} actions, which exceeds the limit"
     )
 }
 

@@ -30,10 +30,10 @@ pub fn longer_ns(command: &Command, config: &Config) -> u64 {
 /// The unanswered commands of the running processes.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    /// Since when each waits, and its [`longer_ns`].
+    /// The start time of each, and its [`longer_ns`].
     open: BTreeMap<(NodeId, Ticket), (u64, u64)>,
     pub(super) bound_ns: u64,
-    /// What a longer timeout and a slow clock add to the bound of each node.
+    /// Each node's extra time for a longer timeout or a slow clock.
     pub(super) extra_ns: Extra,
 }
 
@@ -51,7 +51,7 @@ impl Checker {
         let open = self.open.remove(&(node, ticket));
         must!(
             open.is_some(),
-            "{node} answers {ticket:?}, which is not open"
+            "{node} answers {ticket:?} twice, or without a request"
         )
     }
 

@@ -9,7 +9,7 @@ use quorate_core::wire::codec;
 use super::Verdict;
 use crate::trace::digest;
 
-/// What was applied at each index, from 1.
+/// The entry applied at each index, from 1.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     applied: Vec<Applied>,
@@ -38,7 +38,8 @@ impl Checker {
         match self.applied.get(slot) {
             Some(first) if first.digest == digest => Ok(false),
             Some(_) => Err(format!(
-                "{node} applied another entry at {} (term {}) than the first to apply there",
+                "{node} applied an entry at {} (term {}) that differs from the one first applied \
+                 there",
                 entry.index, entry.term
             )),
             None if slot == self.applied.len() => {

@@ -19,7 +19,7 @@ pub struct Application {
     pub reply: u64,
 }
 
-/// What was applied, in order.
+/// The applied commands, in order.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     all: Vec<Application>,
@@ -43,14 +43,14 @@ impl Checker {
         match self.all.get(place) {
             Some(first) if *first == application => Ok(()),
             Some(first) if first.index == index => Err(format!(
-                "{node} gave another reply to the command of {index} than the first to apply it"
+                "{node} replied to the command at {index} differently than the first replica did"
             )),
             Some(first) => Err(format!(
-                "{node} applied {index} where others applied {}",
+                "{node} applied entry {index} where other replicas applied entry {}",
                 first.index
             )),
             None if place > self.all.len() => {
-                Err(format!("{node} left commands out before {index}"))
+                Err(format!("{node} skipped commands before {index}"))
             }
             None => {
                 self.all.push(application);

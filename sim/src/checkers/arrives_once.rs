@@ -31,18 +31,18 @@ pub struct Written {
 /// All hosts' sends. They are numbered as they are made.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    /// Those without an outcome, and whether they have arrived.
+    /// The sends without an outcome, and whether they have arrived.
     open: BTreeMap<u64, bool>,
-    /// Those that were reported to their senders as undelivered.
+    /// The sends that were reported to their senders as undelivered.
     undelivered: BTreeSet<u64>,
     /// The last send that arrived in each flow.
     last: BTreeMap<(Channel, Flow), u64>,
-    /// Streams that were opened, and of which nothing has arrived.
+    /// Streams that were opened, but not yet seen by their receiver.
     opened: BTreeMap<(Direction, u16), VecDeque<Written>>,
 }
 
 impl Checker {
-    /// A host sends something.
+    /// A host begins a send.
     pub fn sent(&mut self, id: u64) {
         self.open.insert(id, false);
     }
@@ -79,15 +79,15 @@ impl Checker {
     /// # Errors
     /// It is damaged, repeated or out of order, or was reported as undelivered.
     pub fn arrived(&mut self, id: u64, channel: Channel, flow: Flow, is_whole: bool) -> Verdict {
-        must!(is_whole, "send {id} ({flow:?}) arrives with other bytes")?;
+        must!(is_whole, "send {id} ({flow:?}) arrives corrupted")?;
         must!(
             !self.undelivered.contains(&id),
-            "send {id} arrives, and its sender was told that it never does"
+            "send {id} arrives after it was reported as undelivered"
         )?;
         let last = self.last.entry((channel, flow)).or_default();
         must!(
             id > *last,
-            "send {id} ({flow:?}) arrives behind send {last}"
+            "send {id} ({flow:?}) arrives twice or out of order, after send {last}"
         )?;
         *last = id;
         if let Some(has_arrived) = self.open.get_mut(&id) {
@@ -96,16 +96,16 @@ impl Checker {
         Ok(())
     }
 
-    /// The sender is told that it has arrived.
+    /// The sender gets an acknowledgement of a send.
     ///
     /// # Errors
-    /// It has not.
+    /// The send has not arrived.
     pub fn acknowledged(&self, id: u64) -> Verdict {
         let has_arrived = self.open.get(&id) != Some(&false);
-        must!(has_arrived, "send {id} is acknowledged and has not arrived")
+        must!(has_arrived, "send {id} is acknowledged before it arrives")
     }
 
-    /// The sender is told that the send is undelivered.
+    /// A send is reported to its sender as undelivered.
     ///
     /// # Errors
     /// It has arrived.
@@ -113,7 +113,7 @@ impl Checker {
         self.undelivered.insert(id);
         must!(
             self.open.get(&id) != Some(&true),
-            "send {id} has arrived, and its sender is told that it never does"
+            "send {id} has arrived, but is reported as undelivered"
         )
     }
 }

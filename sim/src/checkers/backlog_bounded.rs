@@ -5,7 +5,7 @@ use quorate_core::id::NodeId;
 
 use super::Verdict;
 
-/// What is uncommitted at a leader as it appends a command, that command included.
+/// A leader's uncommitted entries as it appends a command, that command included.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backlog {
     /// The number of entries.
@@ -22,7 +22,7 @@ pub fn check(node: NodeId, it: Backlog, (entries, bytes): (usize, usize), times:
     let fits = it.entries <= entries * times && it.bytes <= bytes * times;
     must!(
         it.entries == 1 || fits,
-        "{node} takes a command with which {} entries of {} bytes are uncommitted",
+        "{node} accepts a command beyond its backlog limit: {} entries ({} bytes) are uncommitted",
         it.entries,
         it.bytes
     )

@@ -17,7 +17,7 @@ type Belief = (Incarnation, State);
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     held: Vec<Vec<Option<Belief>>>,
-    /// The pairs of believer and member whose suspicion or death nobody confirmed.
+    /// The (observer, member) pairs with an unconfirmed suspicion or death.
     alone: BTreeSet<(NodeId, NodeId)>,
     /// The cluster has more nodes than a list has tombstones. A node may then forget a death or a
     /// leave, and learn of that member anew.
@@ -31,7 +31,7 @@ impl Checker {
         self.alone.retain(|(believer, _)| *believer != node);
     }
 
-    /// `believer` marks a member as suspect or dead; `is_alone` if nobody confirmed that.
+    /// `believer` marks a member as suspect or dead; `is_alone` if no other member confirmed it.
     pub fn concluded(&mut self, believer: NodeId, member: NodeId, is_alone: bool) {
         match is_alone {
             true => self.alone.insert((believer, member)),
@@ -45,7 +45,7 @@ impl Checker {
     /// The state moved backwards, or the node accuses itself.
     pub fn believes(&mut self, believer: NodeId, member: NodeId, belief: Belief) -> Verdict {
         if believer == member && matches!(belief.1, State::Suspect | State::Dead) {
-            return Err(format!("{believer} holds itself {:?}", belief.1));
+            return Err(format!("{believer} marks itself as {:?}", belief.1));
         }
         let held = slot(slot(&mut self.held, believer), member);
         let is_alive = belief.1 == State::Alive;
@@ -54,7 +54,7 @@ impl Checker {
             Some(before) if takes_back && before.0 == belief.0 => Ok(()),
             Some((_, State::Dead | State::Left)) if self.may_forget => Ok(()),
             Some(before) if before > belief => Err(format!(
-                "{believer} held {member} {:?} at incarnation {} and now holds it {:?} at {}",
+                "{believer} moves {member} back from {:?} at incarnation {} to {:?} at {}",
                 before.1, before.0, belief.1, belief.0
             )),
             Some(_) | None => Ok(()),

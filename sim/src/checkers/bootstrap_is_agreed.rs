@@ -65,8 +65,8 @@ impl Checker {
         match earlier {
             None => Ok(()),
             Some((other, _)) => Err(format!(
-                "{node} bootstraps a cluster with log {id:016x}, which began after {other} had \
-                 bootstrapped one"
+                "{node} bootstraps a cluster with log {id:016x}, which was created after {other} \
+                 had bootstrapped one"
             )),
         }
     }

@@ -1,10 +1,10 @@
 //! Fits the time bounds of the checkers to the configuration and the clocks of a run.
 //!
 //! The constant in each checker holds for the preset `lan` and for clocks that are at most 5% slow,
-//! which covers all that the search draws. A bound moves only for what goes beyond that. For
-//! example, `wan` has an election timeout of 2 s instead of 0.3 s, so a leader without a majority
-//! must step down after 2 s + 2 × 1.7 s. A bound about one node follows only that node's timers and
-//! clock.
+//! which covers every plan that the search generates. A bound changes only for plans beyond that.
+//! For example, `wan` has an election timeout of 2 s instead of 0.3 s, so a leader without a
+//! majority must step down after 2 s + 2 × 1.7 s. A bound about one node follows only that node's
+//! timers and clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl Checkers {
         let most = |of: Setting| configs.iter().copied().map(of).max().unwrap_or(0);
         let least = |of: Setting| configs.iter().copied().map(of).min().unwrap_or(0);
         let drifts: Vec<_> = plan.faults.iter().filter_map(SlowClock::of).collect();
-        // What each node needs beyond `constant`, if it needs `time` with a good clock.
+        // The time each node needs beyond `constant`, if it needs `time` with an accurate clock.
         let extra = |constant: u64, time: &dyn Fn(&ValidConfig) -> u64| {
             let needs = |it: &ValidConfig| slowed(time(it), &drifts, Some(it.node));
             let all = configs.iter().map(|it| (it.node, needs(it) - constant));
@@ -121,7 +121,7 @@ impl Checkers {
         Checkers::new(plan, &configs.iter().collect::<Vec<_>>())
     }
 
-    /// The bounds that have grown: the checker, the last event that it waits after, and how long.
+    /// The bounds that have grown: the checker, when its last wait starts, and the bound.
     pub(crate) fn grown_bounds(&self, plan: &Plan) -> Vec<(&'static str, Span, Span)> {
         let last = |is: fn(&Fault) -> bool| {
             let faults = plan.faults.iter().filter(|it| is(&it.fault));

@@ -1,5 +1,5 @@
-//! The voters change one step at a time: a change begins only when the last one is over and
-//! committed, and ends only when its joint state is committed (Raft thesis §4.3).
+//! The voters change one step at a time: a change begins only when the previous one is complete and
+//! committed, and ends only when its joint configuration is committed (Raft thesis §4.3).
 
 use quorate_core::id::{LogIndex, NodeId};
 use quorate_core::voters::Voters;
@@ -19,7 +19,7 @@ pub fn check(
 ) -> Verdict {
     must!(
         last <= commit,
-        "{leader} makes {next} the voters while {voters} at {last} are not committed"
+        "{leader} changes the voters to {next} before {voters} at {last} are committed"
     )?;
     if last == LogIndex(0) && next == voters {
         // The first entry of a cluster names its initial voters.
@@ -29,7 +29,10 @@ pub fn check(
         true => !voters.is_joint() && next.before() == voters.now(),
         false => voters.is_joint() && next.now() == voters.now(),
     };
-    must!(follows, "{leader} makes {next} the voters after {voters}")
+    must!(
+        follows,
+        "{leader} changes the voters from {voters} to {next}, which joint consensus forbids"
+    )
 }
 
 #[cfg(test)]

@@ -18,8 +18,8 @@ pub fn follows(
 ) -> Verdict {
     must!(
         after <= before.max(matched.min(commit)),
-        "{node} commits up to {after}: the leader committed up to {commit}, and the logs are known \
-         to be equal up to {matched}"
+        "{node} commits up to {after}, but the leader committed up to {commit} and the logs are \
+         known to match up to {matched}"
     )
 }
 
@@ -30,7 +30,7 @@ pub fn follows(
 pub fn leads(node: NodeId, term: Term, last: Option<Term>) -> Verdict {
     must!(
         last == Some(term),
-        "{node}, leader of term {term}, commits an entry of term {} by counting",
+        "{node}, leader of term {term}, commits an entry of term {} by counting replicas",
         last.unwrap_or_default()
     )
 }

@@ -22,7 +22,8 @@ pub fn check(
     let holds = |node: NodeId| durable_state.held(node, index, term);
     must!(
         is_quorum(voters, holds),
-        "entry {index} of term {term} is committed, and of the voters {voters} hold it {:?}",
+        "entry {index} of term {term} is committed, but of the voters {voters} only {:?} hold it \
+         durably",
         Vec::from_iter(voters.iter().filter(|node| holds(*node)))
     )
 }

@@ -14,7 +14,7 @@ pub struct Checker {
     /// The nodes that were repaired.
     pub core: LivenessCore,
     since: Option<u64>,
-    /// What the timers of this run add to the bound.
+    /// Extra time for the longer timers of this run.
     pub(super) extra_ns: u64,
 }
 

@@ -16,7 +16,7 @@ pub const BOUND_NS: u64 = 20_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<(NodeId, NodeId), (u64, u32)>,
-    /// What timers and clocks add to the bound of each node.
+    /// Each node's extra time for longer timers or a slow clock.
     pub(super) extra_ns: Extra,
 }
 
@@ -52,7 +52,7 @@ impl Checker {
         let bound = BOUND_NS + self.extra_ns.of(observer);
         must!(
             held_for <= bound.saturating_mul(u64::from(*worst + 1)),
-            "{observer} has held {gone} live for {} ms after its process ended",
+            "{observer} still sees {gone} as live {} ms after its process ended",
             held_for / 1_000_000
         )
     }

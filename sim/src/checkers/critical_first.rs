@@ -54,7 +54,7 @@ impl Checker {
             }
             must!(
                 self.bulk <= BULK_BYTES_MAX,
-                "critical frame {waiting} waits for {} bytes of bulk",
+                "critical frame {waiting} waits behind {} bytes of bulk data",
                 self.bulk
             )?;
             if class == 0 {

@@ -51,7 +51,8 @@ impl Checker {
             let since = *self.since.entry(*cut).or_insert(now);
             must!(
                 now - since <= SEEN_NS.saturating_add(self.extra_ns),
-                "{third} sees a whole cluster, {} ms after {one} and {other} lost each other",
+                "{third} reports no partition {} ms after the link between {one} and {other} was \
+                 cut",
                 (now - since) / 1_000_000
             )
         })
@@ -66,7 +67,7 @@ impl Checker {
             Some(node) if since > healed_ns(nodes).saturating_add(self.extra_ns) => {
                 let millis = since / 1_000_000;
                 Err(format!(
-                    "{node} sees a partition, {millis} ms after the members agreed"
+                    "{node} still reports a partition {millis} ms after the member lists agreed"
                 ))
             }
             Some(_) | None => Ok(()),

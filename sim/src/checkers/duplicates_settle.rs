@@ -14,7 +14,7 @@ pub type Rank = (bool, NodeId);
 struct Connection {
     peer: Peer,
     rank: Rank,
-    /// The peer has called through a relay since, so it seems to lack this connection.
+    /// The peer has since dialled through a relay, so it seems to lack this connection.
     is_spare: bool,
 }
 
@@ -25,7 +25,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A node was told that a connection is up.
+    /// A connection of a node comes up.
     pub fn up(&mut self, node: NodeId, link: LinkId, peer: Peer, rank: Rank) {
         let connection = Connection {
             peer,
@@ -41,7 +41,7 @@ impl Checker {
         self.with(node, by).for_each(|it| it.is_spare = true);
     }
 
-    /// A node was told that a connection is down.
+    /// A connection of a node goes down.
     pub fn down(&mut self, node: NodeId, link: LinkId) {
         if let Some(Connection { peer, .. }) = self.of(node).remove(&link)
             && self.with(node, peer).all(|it| it.is_spare)
@@ -64,7 +64,7 @@ impl Checker {
         all.filter(move |it| it.peer == peer)
     }
 
-    /// A node hangs a connection up.
+    /// A node closes a connection.
     ///
     /// # Errors
     /// It is the one both ends should keep.
@@ -88,10 +88,11 @@ impl Checker {
         let rivals = others.filter(|(_, it)| it.peer == peer && !it.is_spare);
         let lowest = rivals.map(|(_, it)| it.rank).min();
         let (is_relayed, dialer) = rank;
-        let which = if is_relayed { "forwarded" } else { "direct" };
+        let which = if is_relayed { "relayed" } else { "direct" };
         must!(
             lowest.is_none_or(|lowest| lowest <= rank),
-            "{node} hangs up the {which} connection to {peer} that {dialer} dialled and both keep"
+            "{node} closes the {which} connection to {peer} that {dialer} dialled, but both ends \
+             must keep that one"
         )
     }
 }

@@ -39,7 +39,7 @@ enum Change {
 struct Disk {
     boot: u64,
     vote: (Term, Option<NodeId>),
-    /// The token of a rebuild that is not over.
+    /// The token of an unfinished rebuild.
     rebuild: Option<u64>,
     /// The last entry that the snapshot covers.
     base: (LogIndex, Term),
@@ -124,13 +124,13 @@ impl DurableState {
     /// A node has read the disk that it wrote to before.
     ///
     /// # Errors
-    /// It does not find what was synced, followed by a prefix of what was not.
+    /// It does not recover all synced records followed by a prefix of the unsynced ones.
     pub fn recovered(&mut self, node: NodeId, found: &Durable) -> Verdict {
         let (found, synced) = (Disk::of(found), self.disk(node));
         let boots = (synced.boot, found.boot);
         must!(
             boots.0 <= boots.1,
-            "{node} has synced boot {}, and recovers {}",
+            "{node} has synced boot {}, but recovers boot {}",
             boots.0,
             boots.1
         )?;
@@ -139,7 +139,7 @@ impl DurableState {
             != (found.vote, found.rebuild, found.base, &found.log)
         {
             let Some(next) = model.pending.pop_front() else {
-                return Err(format!("{node} has synced {synced}, and recovers {found}"));
+                return Err(format!("{node} has synced {synced}, but recovers {found}"));
             };
             model.apply(next.change);
         }

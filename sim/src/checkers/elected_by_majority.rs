@@ -29,7 +29,8 @@ impl Checker {
         let votes = self.votes.get(&(term, node)).unwrap_or(&none);
         must!(
             is_quorum(voters, |voter| votes.contains(&voter)),
-            "{node} leads term {term} with {votes:?} of the voters {voters}"
+            "{node} leads term {term} with the votes of {votes:?}, which are no majority of \
+             {voters}"
         )
     }
 }

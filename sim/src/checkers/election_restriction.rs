@@ -12,12 +12,12 @@ pub type End = (Term, LogIndex);
 /// A voter whose log ends at `own` granted a vote to a candidate whose log ends at `theirs`.
 ///
 /// # Errors
-/// The candidate's log lacks entries.
+/// The candidate's log is less up to date than the voter's.
 pub fn check(voter: NodeId, own: End, candidate: NodeId, theirs: End) -> Verdict {
     must!(
         theirs >= own,
-        "{voter}, whose log ends at {} of term {}, helps {candidate}, whose log ends at {} of \
-         term {}",
+        "{voter}, whose log ends at {} of term {}, grants a vote or pre-vote to {candidate}, whose \
+         log ends at {} of term {}",
         own.1,
         own.0,
         theirs.1,

@@ -48,7 +48,7 @@ impl Checker {
         self.requests.add(now, 1);
     }
 
-    /// The node of this index, of a cluster of this many, was stepped.
+    /// The node with index `host`, in a cluster of `nodes`, was stepped.
     ///
     /// # Errors
     /// It exceeded its steps for this window.

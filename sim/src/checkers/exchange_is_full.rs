@@ -13,9 +13,7 @@ use super::Verdict;
 pub fn check(node: NodeId, to: NodeId, sent: &IdSet<NodeId>, known: &[NodeId]) -> Verdict {
     match known.iter().find(|member| !sent.contains(member)) {
         None => Ok(()),
-        Some(missing) => Err(format!(
-            "{node} tells {to} all it believes, except of {missing}"
-        )),
+        Some(missing) => Err(format!("{node} omits {missing} from its full sync to {to}")),
     }
 }
 

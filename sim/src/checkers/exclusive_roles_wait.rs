@@ -36,7 +36,7 @@ impl Checker {
         match beliefs.iter().find(acts) {
             None => Ok(()),
             Some((other, ..)) => Err(format!(
-                "{role} goes to {to}, and {other} may still act on it"
+                "{role} is granted to {to} before the lease of {other} has expired"
             )),
         }
     }

@@ -38,7 +38,7 @@ impl Checker {
         let since = self.decided_at.map_or(0, |at| now.saturating_sub(at));
         must!(
             since <= GAP_NS,
-            "no write is decided for {} ms",
+            "no write was decided for {} ms",
             since / 1_000_000
         )
     }
@@ -55,7 +55,8 @@ pub fn check_holders(by: Peer, mut holders: impl Iterator<Item = Peer>, nodes: u
     }
 }
 
-/// An honest node gets advice. A liar can mislead the strategies that count nodes.
+/// An honest node gets split-brain advice. A hostile peer can mislead the strategies that count
+/// nodes.
 ///
 /// # Errors
 /// The default strategy advises it to stop.
@@ -71,7 +72,7 @@ pub fn advised(node: NodeId, strategy: Strategy, advice: Advice) -> Verdict {
 /// # Errors
 /// Too many.
 pub fn holds(node: Peer, bytes: u64) -> Verdict {
-    must!(bytes <= HELD_BYTES_MAX, "{node} holds {} MiB", bytes >> 20)
+    must!(bytes <= HELD_BYTES_MAX, "{node} uses {} MiB", bytes >> 20)
 }
 
 /// Checks the member list of `by`, which has `all` entries.
@@ -86,12 +87,12 @@ pub fn check_members(
 ) -> Verdict {
     if let Some(missing) = honest.iter().find(|peer| !is_live(**peer)) {
         return Err(format!(
-            "{by} holds {missing} gone, or is wrong about its being a witness"
+            "{by} does not see the honest {missing} as live, or has its witness flag wrong"
         ));
     }
     must!(
         all <= honest.len() + INVENTED_MAX,
-        "{by} knows {all} members"
+        "{by} lists {all} members, too many of them invented"
     )
 }
 
@@ -102,7 +103,7 @@ pub fn check_members(
 pub fn check_voters(by: Peer, voters: &Voters, initial: &BTreeSet<NodeId>) -> Verdict {
     must!(
         voters.iter().eq(initial.iter().copied()),
-        "{by} goes by the voters {:?}",
+        "{by} has the voters {:?} instead of the initial ones",
         voters.iter().collect::<BTreeSet<_>>()
     )
 }
@@ -114,7 +115,7 @@ pub fn check_voters(by: Peer, voters: &Voters, initial: &BTreeSet<NodeId>) -> Ve
 pub fn check_primary(by: Peer, hostile: Option<Peer>) -> Verdict {
     match hostile {
         None => Ok(()),
-        Some(holder) => Err(format!("{by} takes the hostile {holder} for the primary")),
+        Some(holder) => Err(format!("{by} sees the hostile {holder} as the primary")),
     }
 }
 

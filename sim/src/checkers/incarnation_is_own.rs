@@ -20,7 +20,7 @@ impl Checker {
         let own = self.own.get_or_insert_with(node, || incarnation);
         must!(
             incarnation >= *own,
-            "{node} fell from incarnation {own} to {incarnation}"
+            "{node} lowered its incarnation from {own} to {incarnation}"
         )?;
         *own = incarnation;
         Ok(())
@@ -29,11 +29,11 @@ impl Checker {
     /// Another node believes that `member` has this incarnation.
     ///
     /// # Errors
-    /// It never had one so high.
+    /// The member never had so high an incarnation.
     pub fn believed(&self, by: NodeId, member: NodeId, incarnation: Incarnation) -> Verdict {
         must!(
             self.own.get(&member).is_some_and(|own| incarnation <= *own),
-            "{by} knows {member} under incarnation {incarnation}, which it never had"
+            "{by} lists {member} at incarnation {incarnation}, which {member} never had"
         )
     }
 }

@@ -1,5 +1,5 @@
-//! Leader stickiness: a voter in contact with a leader votes for nobody else (Raft thesis §6.2 for
-//! votes, §9.6 for pre-votes). Otherwise a poorly connected node deposes a working leader.
+//! Leader stickiness: a voter in contact with a leader votes for no other node (Raft thesis §6.2
+//! for votes, §9.6 for pre-votes). Otherwise a poorly connected node deposes a working leader.
 
 use quorate_core::id::NodeId;
 use quorate_core::id_map::IdMap;
@@ -42,12 +42,16 @@ impl Checker {
     /// A node gives `to` a vote or a pre-vote.
     ///
     /// # Errors
-    /// It has just heard another leader, or leads itself.
+    /// It has just heard from a leader, or leads itself.
     pub fn granted_vote(&self, node: NodeId, to: NodeId, now: u64, leads: bool) -> Verdict {
-        must!(!leads, "{node} leads and yet helps to elect {to}")?;
+        must!(
+            !leads,
+            "{node} leads, but grants a vote or pre-vote to {to}"
+        )?;
         match self.last_contact.get(&node) {
             Some((leader, at)) if now - at < FRESH_NS - self.less_ns => Err(format!(
-                "{node} heard {leader} {} ms ago and yet helps to elect {to}",
+                "{node} heard from leader {leader} {} ms ago, but grants a vote or pre-vote to \
+                 {to}",
                 (now - at) / 1_000_000
             )),
             Some(_) | None => Ok(()),

@@ -1,5 +1,5 @@
-//! Check-quorum: a leader that hears no majority of the voters stops leading (Raft thesis §6.2).
-//! Otherwise clients wait on it for ever.
+//! Check-quorum: a leader that does not hear from a majority of the voters steps down (Raft thesis
+//! §6.2). Otherwise clients wait on it for ever.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub const BOUND_NS: u64 = 2_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<NodeId, u64>,
-    /// What timers and clocks add to the bound of each node.
+    /// Each node's extra time for longer timers or a slow clock.
     pub(super) extra_ns: Extra,
 }
 

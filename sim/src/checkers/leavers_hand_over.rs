@@ -9,7 +9,7 @@ use quorate_core::voters::Voters;
 
 use super::Verdict;
 
-/// The voters that are committed.
+/// The committed voters and removals.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     /// As of the last committed change; `None` before the first.
@@ -48,17 +48,20 @@ impl Checker {
         let is_voter = voters.contains(node) && known.contains(node);
         must!(
             !is_voter || voters.is_only(node),
-            "{node} has left with its vote: the voters are {voters}"
+            "{node} has left while still a voter: the voters are {voters}"
         )
     }
 
-    /// A node is told that it is removed.
+    /// A node's join is rejected because it was removed.
     ///
     /// # Errors
     /// Its demotion is not committed.
     pub fn rejected(&self, node: NodeId) -> Verdict {
         let is_voter = self.voters.as_ref().is_some_and(|it| it.contains(node));
-        must!(!is_voter, "{node} is rejected as removed while it votes")
+        must!(
+            !is_voter,
+            "{node} is rejected as removed while still a voter"
+        )
     }
 
     /// A node becomes leader.
@@ -67,7 +70,10 @@ impl Checker {
     /// It has left, and is not the only voter.
     pub fn leads(&self, node: NodeId, has_left: bool, known: &Voters) -> Verdict {
         let may_lead = !has_left || known.is_only(node);
-        must!(may_lead, "{node} comes to lead {known} after it has left")
+        must!(
+            may_lead,
+            "{node} becomes leader of {known} after it has left"
+        )
     }
 }
 

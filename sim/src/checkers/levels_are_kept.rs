@@ -11,15 +11,15 @@ use super::Verdict;
 pub fn acts(node: NodeId, level: Level, knows: LevelRange) -> Verdict {
     must!(
         knows.contains(level),
-        "{node} acts under {level}; its build knows {knows}"
+        "{node} runs at {level}, but its build supports {knows}"
     )
 }
 
-/// A node halts, because it does not know a level.
+/// A node halts, because it does not support a level.
 pub fn halts(node: NodeId, level: Level, knows: LevelRange) -> Verdict {
     must!(
         !knows.contains(level),
-        "{node} halts before {level}, which its build knows"
+        "{node} halts because of {level}, which its build supports"
     )
 }
 
@@ -29,7 +29,7 @@ pub fn raises(leader: NodeId, to: Level, voters: &[(NodeId, LevelRange)]) -> Ver
     match voters.iter().find(lacks) {
         None => Ok(()),
         Some((voter, knows)) => Err(format!(
-            "{leader} raises the level to {to}; the build of {voter} knows {knows}"
+            "{leader} raises the level to {to}, but the build of {voter} supports {knows}"
         )),
     }
 }
@@ -38,7 +38,7 @@ pub fn raises(leader: NodeId, to: Level, voters: &[(NodeId, LevelRange)]) -> Ver
 pub fn uses(node: NodeId, brought_by: Level, in_force: Level) -> Verdict {
     must!(
         brought_by <= in_force,
-        "{node} uses what {brought_by} brings under {in_force}"
+        "{node} uses a feature of {brought_by} while {in_force} is in force"
     )
 }
 

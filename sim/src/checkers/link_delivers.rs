@@ -67,7 +67,8 @@ impl Checker {
         let due = first.map(|at| self.in_flight[at].number);
         must!(
             due == Some(number),
-            "a connection delivers message {number} of {priority:?}, due was {due:?}"
+            "a connection delivers message {number} of {priority:?}, but the next in order is \
+             {due:?}"
         )?;
         let sent = first.and_then(|at| self.in_flight.remove(at));
         let batch = sent.and_then(|sent| sent.batch);
@@ -90,10 +91,10 @@ impl Checker {
         Ok(())
     }
 
-    /// The sender's host was told that all up to `number` have arrived.
+    /// The sender's host got an acknowledgement of all messages up to `number`.
     ///
     /// # Errors
-    /// They have not.
+    /// One of them is not delivered.
     pub fn acknowledged(&self, priority: Priority, number: u64) -> Verdict {
         let early = |sent: &&Sent| sent.priority == priority && sent.number <= number;
         if let Some(sent) = self.in_flight.iter().find(early) {

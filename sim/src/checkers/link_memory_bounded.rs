@@ -1,4 +1,4 @@
-//! What a connection and a session keep in memory is bounded by the configuration, whatever the
+//! The memory of a connection and of a session is bounded by the configuration, whatever the
 //! hosts send and however slowly they read.
 
 use quorate_core::transport::Config;
@@ -21,7 +21,7 @@ pub fn accepted(before: usize, after: usize, is_reply: bool, config: &Config) ->
     let max = config.queue_bytes_max;
     must!(
         before == 0 || after <= max || after <= before || is_reply && before < max,
-        "{after} bytes of a class wait, {max} are allowed"
+        "{after} bytes are queued in one priority class, but the limit is {max}"
     )
 }
 
@@ -39,14 +39,14 @@ pub fn link_bytes_max(config: &Config) -> usize {
     SLACK * 2 * CLASSES * config.queue_bytes_max
 }
 
-/// This many bytes are kept.
+/// The session or connection named by `what` holds `bytes`.
 ///
 /// # Errors
 /// Too many.
 pub fn check(what: &str, bytes: usize, max: usize) -> Verdict {
     must!(
         bytes <= max,
-        "{what} keeps {bytes} bytes, {max} are allowed"
+        "{what} holds {bytes} bytes, but the limit is {max}"
     )
 }
 

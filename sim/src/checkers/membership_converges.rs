@@ -6,7 +6,7 @@ use quorate_core::id::Peer;
 
 use super::Verdict;
 
-/// How long it may take after the heal.
+/// How long convergence may take after the heal.
 pub const BOUND_NS: u64 = 25_000_000_000;
 
 /// Whether and when all views agreed.
@@ -38,14 +38,14 @@ impl Checker {
         };
         must!(
             since_heal <= BOUND_NS,
-            "{} ms after the heal {who} sees [{}], alive are [{}]",
+            "{} ms after the heal {who} sees [{}] as alive, but [{}] are running",
             since_heal / 1_000_000,
             list(view),
             list(truth)
         )
     }
 
-    /// When all views came to agree for good, in nanoseconds after the heal.
+    /// Since when all views have agreed, in nanoseconds after the heal.
     #[must_use]
     pub fn converged_after(&self) -> Option<u64> {
         self.converged_after

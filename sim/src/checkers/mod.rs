@@ -192,7 +192,7 @@ impl Checkers {
         self.progress.core.ended(node);
     }
 
-    /// Placement is to be paused, so a failover may take that much longer.
+    /// A plan pauses placement, so a failover may take that much longer.
     pub fn pauses(&mut self, lasts_ns: u64) {
         self.core_goes_on.extra_ns += lasts_ns;
         self.progress.extra_ns += lasts_ns;

@@ -139,7 +139,8 @@ impl Checker {
         is_accepted
     }
 
-    /// The epoch that a release of `named` ends. An expired role answers to its last holder's too.
+    /// The epoch that a release of `named` ends. An expired role also accepts the epoch of its last
+    /// holder.
     #[must_use]
     pub fn released_by(&self, role: &RoleName, named: Epoch) -> Epoch {
         let (current, _) = self.role(role);
@@ -158,7 +159,7 @@ impl Checker {
     /// Compares a node's state with the model, if both have applied the same entries.
     ///
     /// # Errors
-    /// It holds something else.
+    /// The node's roles or registers differ from the model.
     pub fn compare(&self, node: NodeId, state: &State) -> Verdict {
         if state.applied() != self.applied {
             return Ok(());
@@ -167,7 +168,7 @@ impl Checker {
         let roles = roles.map(|(name, role)| (name, (role.epoch, role.holder)));
         must!(
             roles.eq(self.roles.iter().map(|(name, role)| (name, *role))),
-            "{node} holds other roles at {} than the log says",
+            "the roles on {node} at {} differ from those that the log yields",
             self.applied
         )?;
         // A difference persists, so a large set of registers is compared only now and then.
@@ -184,14 +185,15 @@ impl Checker {
         )
     }
 
-    /// A client was told that its write took effect at `index`.
+    /// A client got an acknowledgement of its write at `index`.
     ///
     /// # Errors
-    /// The log says that it did not.
+    /// The log did not accept the write at that index.
     pub fn acknowledged(&self, index: LogIndex, client: ClientId, request: RequestId) -> Verdict {
         must!(
             self.written_at(client, request) == Some(index),
-            "{client} was told that {request} took effect at {index}; the log denies it"
+            "{client} got an acknowledgement of {request} at {index}, but the log did not accept \
+             it there"
         )
     }
 
@@ -201,26 +203,26 @@ impl Checker {
         self.written.get(&(client, request)).copied()
     }
 
-    /// A client was told that its write was refused at `index`.
+    /// A client got a refusal of its write at `index`.
     ///
     /// # Errors
     /// It had taken effect by then.
     pub fn refused_at(&self, index: LogIndex, client: ClientId, request: RequestId) -> Verdict {
         must!(
             self.written_at(client, request).is_none_or(|at| at > index),
-            "{client} was told that {request} was refused at {index}; it had taken effect"
+            "{client} got a refusal of {request} at {index}, but it had taken effect"
         )
     }
 }
 
-/// A client was told that its attempt under `epoch` is stale, since `current` is in force.
+/// A client's attempt under `epoch` was refused as stale, since `current` is in force.
 ///
 /// # Errors
 /// The epoch is in force, so the refusal belongs to another attempt.
 pub fn refused(client: ClientId, epoch: Epoch, current: Epoch, is_held: bool) -> Verdict {
     must!(
         epoch != current || !is_held,
-        "{client} wrote under {epoch} and was told that this epoch is stale; it is in force"
+        "a write of {client} under {epoch} was refused as stale, but that epoch is in force"
     )
 }
 

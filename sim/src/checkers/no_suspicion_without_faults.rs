@@ -1,4 +1,4 @@
-//! Accuracy: while nothing is wrong, nobody is suspected (SWIM §3.1; a false suspicion needs a lost
+//! Accuracy: without faults, no member is suspected (SWIM §3.1; a false suspicion needs a lost
 //! message or a slow process).
 
 use quorate_core::id::{NodeId, Peer};
@@ -9,9 +9,9 @@ use super::Verdict;
 /// fast and lossless.
 ///
 /// # Errors
-/// Nothing was wrong.
+/// There was no fault.
 pub fn check(by: NodeId, suspect: Peer, is_quiet: bool) -> Verdict {
-    must!(!is_quiet, "{by} suspects {suspect}, and nothing is wrong")
+    must!(!is_quiet, "{by} suspects {suspect} without any fault")
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! A server votes for at most one candidate in a term, across restarts (Raft thesis §3.4, §3.8).
 //!
-//! A vote counts when it has become visible: when its reply left, or when its record is durable. A
-//! record that was lost before either never happened, and the node may vote again.
+//! A vote counts when it has become visible: when its reply is sent, or when its record is durable.
+//! A record that was lost before either never happened, and the node may vote again.
 
 use std::collections::BTreeMap;
 

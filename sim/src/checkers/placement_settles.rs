@@ -23,7 +23,7 @@ pub struct Checker {
     waiting: Option<(Work, u64)>,
     /// The leader's commit index at the last check. A node that lacks it is still catching up.
     pub commit: LogIndex,
-    /// What the timers of this run add to the bound.
+    /// Extra time for the longer timers of this run.
     pub(super) extra_ns: u64,
 }
 
@@ -40,24 +40,24 @@ impl Checker {
         let waited = Duration::from_nanos(now - since);
         must!(
             waited <= BOUND + *may_take + Duration::from_nanos(self.extra_ns),
-            "{what}, {} ms after the cluster became calm",
+            "{what}, {} ms after the cluster became stable",
             waited.as_millis()
         )
     }
 }
 
-/// The first thing that is not where it belongs. `running` are all processes, the leader included.
+/// The first unfinished placement work. `running` are all processes, the leader included.
 #[must_use]
 pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
     let (me, state) = (leader.me(), leader.control().state());
     let placement = state.placement();
     let work = |what: String, may_take| Some((format!("{me} leads, and {what}"), may_take));
     if let Some((at, lasts)) = placement.pause {
-        return work(format!("the pause of entry {at} goes on"), lasts);
+        return work(format!("the pause of entry {at} has not ended"), lasts);
     }
     if let Some(plan) = placement.running_restart() {
         let (schedule, done) = (&plan.schedule, plan.done);
-        let what = format!("the restart of entry {} stays at {done} nodes", plan.id);
+        let what = format!("the restart of entry {} is stuck at {done} nodes", plan.id);
         return work(what, 2 * schedule.verify + 4 * schedule.timeout);
     }
     let can_serve = |it: &&View<'_>| !it.config().witness && !placement.is_draining(it.me());
@@ -65,7 +65,7 @@ pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
     let voters = || (able.iter()).filter(|it| leader.raft().voters().contains(it.me().node));
     let is_able = |peer: Peer| able.iter().any(|it| it.me() == peer);
     if placement.is_draining(me) && voters().next().is_some() {
-        return work("it drains".to_string(), Duration::ZERO);
+        return work("it is draining".to_string(), Duration::ZERO);
     }
     let lease = placement.leases.values().max().copied().unwrap_or_default();
     for spec in &leader.config().roles {
@@ -77,7 +77,7 @@ pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
             }
         };
         if is_misplaced {
-            let holder = holder.map_or("nobody".to_string(), |it| it.to_string());
+            let holder = holder.map_or("no node".to_string(), |it| it.to_string());
             return work(format!("{holder} holds {}", spec.name), lease + lease / 10);
         }
     }
@@ -121,7 +121,7 @@ fn misplaced_bucket(
             return Some(format!("{owner} owns bucket {number}"));
         }
         (able > 1 && !backup.is_some_and(may_stay))
-            .then(|| format!("bucket {number} of {owner} has no backup that stays"))
+            .then(|| format!("bucket {number} of {owner} has no running backup that may keep it"))
     })
 }
 

@@ -9,7 +9,7 @@ use quorate_core::id::NodeId;
 use super::Verdict;
 use super::liveness_core::LivenessCore;
 
-/// How long it may take after the heal.
+/// How long the first write may take after the heal.
 pub const BOUND_NS: u64 = 15_000_000_000;
 
 /// The first writes after the heal.
@@ -19,7 +19,7 @@ pub struct Checker {
     pub core: LivenessCore,
     /// When each node first acknowledged one, in nanoseconds after the heal.
     acknowledged_after: BTreeMap<NodeId, u64>,
-    /// What the timers of this run add to the bound.
+    /// Extra time for the longer timers of this run.
     pub(super) extra_ns: u64,
 }
 

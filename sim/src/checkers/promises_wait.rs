@@ -14,20 +14,20 @@ use super::durable_state::DurableState;
 pub fn sends(durable_state: &DurableState, node: NodeId, boot: u64) -> Verdict {
     must!(
         durable_state.boot(node) >= boot,
-        "{node} speaks before its start {boot} is durable"
+        "{node} sends a message before its boot number {boot} is durable"
     )
 }
 
-/// A node shows that it voted: it answers a candidate, asks for votes itself, or leads.
+/// A node acts on its vote: it answers a candidate, asks for votes itself, or leads.
 ///
 /// # Errors
 /// Another vote, or none, is durable.
 pub fn votes(durable_state: &DurableState, node: NodeId, term: Term, to: NodeId) -> Verdict {
-    // A vote of a term that is over was durable once and is overwritten by now.
+    // The vote of an earlier term was durable once and has since been overwritten.
     let (durable, vote) = durable_state.vote(node);
     must!(
         durable > term || (durable, vote) == (term, Some(to)),
-        "{node} shows its vote for {to} in term {term} before it is durable"
+        "{node} acts on its vote for {to} in term {term} before the vote is durable"
     )
 }
 

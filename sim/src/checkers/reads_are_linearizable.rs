@@ -36,13 +36,13 @@ impl Checker {
     pub fn read(&mut self, register: usize, least: u64, value: u64, asked: u64) -> Verdict {
         must!(
             value >= least,
-            "a confirmed read of register {register} gives write {value}, but write {least} was \
+            "a confirmed read of register {register} returns write {value}, but write {least} was \
              acknowledged or read before it began"
         )?;
         must!(
             value <= asked,
-            "a confirmed read of register {register} gives write {value}, but only {asked} were \
-             asked for"
+            "a confirmed read of register {register} returns write {value}, but only {asked} were \
+             proposed"
         )?;
         self.written(register, value);
         Ok(())

@@ -75,7 +75,7 @@ impl Checker {
         };
         match loss.demoted_at {
             None => Err(format!(
-                "{node} has lost its disk and takes part while its old vote counts"
+                "{node} has lost its disk and takes part in Raft before it is demoted"
             )),
             Some(at) if is_vote && commit < at => Err(format!(
                 "{node} votes before its new log holds entry {at}, which demoted it"

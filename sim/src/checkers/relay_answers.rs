@@ -16,7 +16,7 @@ pub const BOUND_NS: u64 = 2_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     open: BTreeMap<(NodeId, NodeId), (u64, u64)>,
-    /// What timers and clocks add to the bound of each node.
+    /// Each node's extra time for longer timers or a slow clock.
     pub(super) extra_ns: Extra,
 }
 
@@ -57,7 +57,7 @@ impl Checker {
         match open.find(|((relay, _), (_, since))| is_late(*relay, *since)) {
             None => Ok(()),
             Some(((relay, requester), (probe, _))) => Err(format!(
-                "{relay} never answered probe {probe}, which {requester} asked it for"
+                "{relay} never answered the indirect probe {probe} of {requester}"
             )),
         }
     }

@@ -10,7 +10,7 @@ use quorate_core::raft::Entry;
 
 use super::Verdict;
 
-/// What a node has written of its log, synced or not, in the order of the indices.
+/// The log entries that a node has written, synced or not, in index order.
 #[derive(Clone, Debug, Default)]
 struct Log {
     terms: Vec<(LogIndex, Term)>,
@@ -67,7 +67,7 @@ impl Checker {
         match terms(entries).find(|it| !stands(*it)) {
             None => Ok(()),
             Some((index, _)) => Err(format!(
-                "{node} writes another entry {index} behind its snapshot than stood there"
+                "{node} changes entry {index} when it rewrites the log after its snapshot"
             )),
         }
     }
@@ -92,7 +92,7 @@ impl Checker {
         log.entries.extend(entries.iter().cloned());
         must!(
             over != Some((first.index, first.term)),
-            "{node} cuts its log at {}, where it already held the entry of term {}",
+            "{node} truncates its log at {}, where it already held the entry of term {}",
             first.index,
             first.term
         )

@@ -21,14 +21,14 @@ impl Checker {
         self.started.insert(peer);
     }
 
-    /// The log says that it is a boot's turn.
+    /// A committed entry gives a boot its turn to restart.
     ///
     /// # Errors
-    /// It had its turn in this plan, or the one before has not come back.
+    /// It had its turn in this plan, or the previous node has not restarted.
     pub fn turn(&mut self, plan: LogIndex, peer: Peer) -> Verdict {
         must!(
             self.turns.insert((plan, peer)),
-            "{peer} is to restart twice"
+            "{peer} gets two turns in one rolling restart"
         )?;
         let before = self.last.replace((plan, peer));
         let Some((_, before)) = before.filter(|(of, _)| *of == plan) else {
@@ -37,7 +37,7 @@ impl Checker {
         let is_back = |it: &Peer| it.node == before.node && it.boot > before.boot;
         must!(
             self.started.iter().any(is_back),
-            "{peer} is to restart, and {before} is not back"
+            "{peer} gets its turn to restart before {before} has restarted"
         )
     }
 }

@@ -18,12 +18,12 @@ type Attempt = (Term, RoleName, Epoch);
 /// The client ids of a process's internal proposals differ only in this many low bits.
 const CLIENT_BITS: u32 = 16;
 
-/// What was granted, and who was seen gone.
+/// The grants so far, and the boots that were seen as gone.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     /// When each process, identified by the upper bits of its client ids, last made an attempt.
     attempts: BTreeMap<(u64, Attempt), u64>,
-    /// What was appended once may be appended again by a later leader.
+    /// The requests seen so far. A later leader may append one of them again.
     requests: BTreeSet<(ClientId, RequestId)>,
     gone: BTreeSet<Peer>,
     stalled: BTreeSet<Peer>,
@@ -72,7 +72,7 @@ impl Checker {
         let (term, role, epoch) = attempt;
         must!(
             last.is_none_or(|last| now.saturating_sub(last) >= RETRY_NS),
-            "{role} is granted off epoch {epoch} twice at a time in term {term}"
+            "two grants of {role} that expect epoch {epoch} are in flight in term {term}"
         )
     }
 
@@ -85,7 +85,7 @@ impl Checker {
             Some(_) if self.asked.contains(role) => Ok(()),
             Some(before) if before == to => Err(format!("{role} is granted to {to} again")),
             Some(before) if is_settled && !self.gone.contains(&before) => Err(format!(
-                "{role} moves from {before} to {to}, and nobody has seen {before} gone"
+                "{role} moves from {before} to {to}, but no node has seen {before} as dead or left"
             )),
             Some(_) | None => Ok(()),
         }
@@ -97,13 +97,13 @@ impl Checker {
         self.asked.contains(role)
     }
 
-    /// Who holds a role.
+    /// The holder of a role.
     #[must_use]
     pub fn holder(&self, role: &RoleName) -> Option<Peer> {
         self.holders.get(role).copied()
     }
 
-    /// Nobody holds a role.
+    /// A role was released or has expired.
     pub fn released(&mut self, role: &RoleName) {
         self.holders.remove(role);
     }

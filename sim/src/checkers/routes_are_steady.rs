@@ -25,7 +25,8 @@ impl Checker {
         let passed = now.since(last);
         must!(
             passed >= interval * 3,
-            "{by} chooses another way to {to} after {passed:?}, and looks every {interval:?}"
+            "{by} changes its route to {to} after {passed:?}, less than three route intervals of \
+             {interval:?}"
         )
     }
 }

@@ -18,7 +18,7 @@ const BOUND_NS: u64 = 25_000_000_000;
 pub enum Outcome {
     /// It is acknowledged.
     Delivered,
-    /// The reply has come.
+    /// The reply has arrived.
     Answered,
     /// The deadline passed first.
     Late,
@@ -32,7 +32,7 @@ pub enum Outcome {
     Refused,
     /// There is no session with the other end.
     Unreachable,
-    /// The session was lost, and this never arrives.
+    /// The session was lost, and the send never arrives.
     Undelivered,
     /// The session was lost: it may have arrived.
     Unknown,
@@ -51,14 +51,14 @@ impl From<transport::Outcome<'_>> for Outcome {
     }
 }
 
-/// The timeout of a send has ended a message. It must not hide one that is stuck.
+/// A send has timed out. The timeout must not hide a stuck message.
 ///
 /// # Errors
-/// The network has been well for a while, and simulated hosts confirm what they receive.
+/// The network has been healthy for a while, and simulated hosts confirm what they receive.
 pub fn timed_out(id: u64, is_network_stable: bool) -> Verdict {
     must!(
         !is_network_stable,
-        "send {id} times out although the network is well"
+        "send {id} times out although the network is healthy"
     )
 }
 
@@ -87,7 +87,7 @@ impl Checker {
         self.open.insert(id, open);
     }
 
-    /// The host is told how it ended.
+    /// The host gets the outcome of a send.
     ///
     /// # Errors
     /// It has ended before.
@@ -107,7 +107,7 @@ impl Checker {
     /// Checks the open sends against the bound; `healed` is the time of the heal.
     ///
     /// # Errors
-    /// Something should have ended long ago.
+    /// A send has had no outcome for too long.
     pub fn check(&self, now: u64, healed: u64) -> Verdict {
         let is_late =
             |open: &Open| now.saturating_sub(open.since.max(healed)) > BOUND_NS + open.longer;

@@ -21,7 +21,7 @@ struct Client {
     replicas: Vec<Replica>,
     /// The latest epoch of its bucket under which a change was saved.
     saved_under: Epoch,
-    /// Who opened or resumed the session last.
+    /// The holder that opened or resumed the session last.
     holder: Option<Holder>,
     /// When it sent its latest request, and the latest one that was saved. Both include the jumps.
     asked_at: u64,
@@ -70,7 +70,7 @@ impl Checker {
         client.used_at = client.asked_at;
     }
 
-    /// A client is told the reply to a request.
+    /// A client gets the reply to a request.
     ///
     /// # Errors
     /// It differs from an earlier reply, or a request was skipped.
@@ -84,7 +84,8 @@ impl Checker {
             }
             Some(before) if *before == reply => Ok(()),
             before => Err(format!(
-                "client {client} is told {reply} for request {request}, and knows {before:?}"
+                "client {client} gets reply {reply} to request {request}, but its earlier reply is \
+                 {before:?}"
             )),
         }
     }
@@ -92,26 +93,26 @@ impl Checker {
     /// `holder` opens or resumes a session, with `done` requests applied.
     ///
     /// # Errors
-    /// The client has replies to more.
+    /// The client has replies to more requests.
     pub fn resumed(&mut self, client: usize, holder: Holder, done: u64) -> Verdict {
         let known = self.clients.entry(client).or_default();
         known.holder = Some(holder);
         let known = known.replies.len();
         must!(
             done >= known as u64,
-            "the session of client {client} goes on after {done} requests, and {known} were \
+            "the session of client {client} resumes with {done} requests applied, but {known} were \
              acknowledged"
         )
     }
 
-    /// `holder` is told that its change is saved.
+    /// `holder` gets the confirmation that its change is saved.
     ///
     /// # Errors
     /// Another holder had resumed the session before it asked.
     pub fn saved_for(&self, client: usize, holder: Holder) -> Verdict {
         must!(
             self.clients.get(&client).and_then(|it| it.holder) == Some(holder),
-            "{} saves the session of client {client}, which has moved away from it",
+            "{} saves the session of client {client}, which another holder has resumed",
             holder.peer
         )
     }
@@ -138,7 +139,7 @@ impl Checker {
         )
     }
 
-    /// The owner of a bucket says that a session is lost.
+    /// The owner of a bucket reports a session as lost.
     ///
     /// # Errors
     /// This replica held the session when its last change was saved.
@@ -146,7 +147,7 @@ impl Checker {
         let known = self.clients.get(&client);
         must!(
             !known.is_some_and(|it| it.replicas.contains(&by)),
-            "{} says that the session of client {client} is lost, and held it",
+            "{} reports the session of client {client} as lost, although it held a copy",
             by.peer
         )
     }

@@ -20,7 +20,7 @@ struct Sent {
     flow: Option<Flow>,
 }
 
-/// What prompt readers wait for.
+/// The open sends to prompt readers.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     sent: BTreeMap<u64, Sent>,
@@ -29,7 +29,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// Something is sent while nothing is wrong.
+    /// A send begins while there is no fault.
     pub fn begun(&mut self, id: u64, now: u64, channel: Channel, flow: Option<Flow>) {
         let (from, _, to) = channel;
         let is_new = |host: &usize| {
@@ -73,7 +73,7 @@ impl Checker {
     /// A send has ended.
     ///
     /// # Errors
-    /// It failed although nothing was wrong and its reader read.
+    /// It failed although there was no fault and its reader was not slow.
     pub fn settled(&mut self, id: u64, outcome: Outcome) -> Verdict {
         let Some(sent) = self.sent.remove(&id) else {
             return Ok(());
@@ -85,7 +85,7 @@ impl Checker {
         );
         must!(
             !has_failed,
-            "send {id} on {:?} ends as {outcome:?} though its reader reads",
+            "send {id} on {:?} ends as {outcome:?} although its reader is not slow",
             sent.channel
         )
     }
@@ -93,7 +93,7 @@ impl Checker {
     /// Checks the open sends against the bound.
     ///
     /// # Errors
-    /// Something has not arrived although its reader reads.
+    /// A send is overdue although its reader is not slow.
     pub fn check(&self, now: u64) -> Verdict {
         let is_late = |sent: &Sent| now.saturating_sub(sent.since) > BOUND_NS;
         let Some((id, sent)) = self.sent.iter().find(|(_, sent)| is_late(sent)) else {
@@ -101,7 +101,8 @@ impl Checker {
         };
         let (channel, since) = (sent.channel, sent.since / 1_000_000);
         Err(format!(
-            "send {id} on {channel:?}, begun at {since} ms, is held up though its reader reads"
+            "send {id} on {channel:?}, begun at {since} ms, is stuck although its reader is not \
+             slow"
         ))
     }
 }

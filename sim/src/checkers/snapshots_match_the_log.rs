@@ -51,13 +51,13 @@ impl Checker {
     /// A node has taken a snapshot, or installed it.
     ///
     /// # Errors
-    /// It is not what the log, or another snapshot of the same index, says.
+    /// It differs from the log, or from another snapshot of the same index.
     pub fn holds(&mut self, node: NodeId, snapshot: &SnapshotMeta) -> Verdict {
         let index = snapshot.index;
         let slot = usize::try_from(index.0.saturating_sub(1)).unwrap_or(usize::MAX);
         if self.terms.get(slot) != Some(&snapshot.term) {
             return Err(format!(
-                "{node} has a snapshot of {index} in {}, which nobody has applied",
+                "{node} has a snapshot up to entry {index} of term {}, which no node has applied",
                 snapshot.term
             ));
         }
@@ -65,7 +65,8 @@ impl Checker {
         let named = Voters::of(snapshot.voters.clone());
         if voters.is_none_or(|(_, voters)| *voters != named) {
             return Err(format!(
-                "{node} has a snapshot of {index} with the voters {named}, the log says otherwise"
+                "{node} has a snapshot of {index} with the voters {named}, but the log has other \
+                 voters there"
             ));
         }
         let first = self.snapshots.entry(index);

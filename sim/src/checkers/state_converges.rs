@@ -1,7 +1,7 @@
 //! Anti-entropy converges (Demers et al. 1987 §1.3): once the member lists agree, all nodes reach
 //! the same state within a few rounds. Nodes keep publishing their link quality, in a large and
-//! lossy cluster without a break. So a difference counts only if a copy lacks a write that is that
-//! old, or belongs to a process that has ended.
+//! lossy cluster without a break. So a difference counts only if a copy lacks a write older than
+//! the bound, or belongs to a process that has ended.
 
 use quorate_core::id::NodeId;
 
@@ -46,7 +46,8 @@ impl Checker {
         let is_late = differs_for > bound && oldest_gap().is_none_or(|gap| gap > bound);
         match (first, other) {
             (Some((one, _)), Some((other, _))) if is_late => Err(format!(
-                "{one} and {other} hold different states for {} ms, though the members agree",
+                "{one} and {other} have had different gossip states for {} ms, although the member \
+                 lists agree",
                 differs_for / 1_000_000
             )),
             (_, None) => {

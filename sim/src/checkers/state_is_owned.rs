@@ -1,4 +1,4 @@
-//! Nobody but its owner writes a node's state: a copy at some version holds exactly what the owner
+//! Only its owner writes a node's state: a copy at some version holds exactly what the owner
 //! had at that version, and a copy never goes back to an earlier one. So nothing is made up,
 //! nothing is left out, and nothing deleted comes back.
 
@@ -15,7 +15,7 @@ use crate::trace::digest;
 /// Every version of each owner's state, and the copies that each process held at the last check.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    /// Digests, because an owner would have to copy a shared state before each write, and times.
+    /// The digest and time of each version. Sharing the state would force a copy on each write.
     written: BTreeMap<(Peer, u64), (u64, u64)>,
     held: IdMap<NodeId, Vec<(NodeId, Arc<NodeState>)>>,
 }
@@ -84,13 +84,14 @@ impl Checker {
             let (owner, version) = (state.owner, state.version);
             must!(
                 self.written.get(&(owner, version)).map(|it| it.0) == Some(digest(state)),
-                "{holder} holds a state of {owner} at version {version} that it never had"
+                "{holder} holds a state of {owner} at version {version} that the owner never had"
             )?;
             let before = before.filter(|(_, it)| it.owner == owner);
             let before = before.map_or(0, |(_, it)| it.version);
             must!(
                 before <= version,
-                "{holder} held {owner} at version {before}, now at {version}"
+                "{holder} moves its copy of the state of {owner} back from version {before} to \
+                 {version}"
             )?;
             held.push((node, Arc::clone(state)));
         }

@@ -13,7 +13,7 @@ pub const TIMEOUT_NS: u64 = 1_000_000_000;
 
 const MILLION: u64 = 1_000_000;
 
-/// When each incarnation of a node was suspected first, by anybody.
+/// When each incarnation of a node was first suspected by any node.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<(Peer, Incarnation), u64>,
@@ -61,7 +61,7 @@ impl Checker {
                 "{by} marks {peer} dead {} ms after the first suspicion",
                 (now - since) / 1_000_000
             )),
-            None => Err(format!("{by} marks {peer} dead, whom nobody suspected")),
+            None => Err(format!("{by} marks {peer} dead without any suspicion")),
         }
     }
 }

@@ -8,7 +8,7 @@ use super::Verdict;
 /// A node has handled a message of term `received` and is now in term `after`.
 ///
 /// # Errors
-/// It stayed behind.
+/// It did not adopt the higher term.
 pub fn check(node: NodeId, received: Term, after: Term) -> Verdict {
     must!(
         after >= received,

@@ -1,7 +1,7 @@
-//! Nobody campaigns against a live leader, unless that leader has transferred leadership to it; and
-//! a leader sends `TimeoutNow` only to a node that holds its whole log (Raft thesis §3.10). The
+//! No node campaigns against a live leader, unless that leader has transferred leadership to it;
+//! and a leader sends `TimeoutNow` only to a node that holds its whole log (Raft thesis §3.10). The
 //! leader cannot know that the target's disk was lost since; a rebuilding node ignores the
-//! transfer, as `rebuilding_nodes_are_passive` watches.
+//! transfer, as `rebuilding_nodes_are_passive` checks.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ impl Checker {
         self.targets.insert((to, term));
         must!(
             durable_state.had(to, last),
-            "{to} is called to take over without entry {last}"
+            "{to} is sent TimeoutNow, but its disk lacks entry {last}"
         )
     }
 
@@ -48,7 +48,7 @@ impl Checker {
         must!(
             self.targets
                 .contains(&(node, Term(term.0.saturating_sub(1)))),
-            "{node} campaigns in {term} as if it were called"
+            "{node} campaigns in term {term} as a transfer target, but no leader sent it TimeoutNow"
         )
     }
 }

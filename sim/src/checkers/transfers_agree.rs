@@ -20,7 +20,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// A client is told how its transfer ended.
+    /// A client gets the outcome of its transfer.
     ///
     /// # Errors
     /// A participant saw the opposite outcome.
@@ -66,7 +66,7 @@ impl Checker {
 /// # Errors
 /// The total is not 0, its initial value.
 pub fn sum(sum: i64) -> Verdict {
-    must!(sum == 0, "{sum} is on all accounts together, and it was 0")
+    must!(sum == 0, "the accounts sum to {sum} instead of 0")
 }
 
 /// A participant has been in doubt for `for_ns` while the cluster had a quorum.

@@ -44,19 +44,19 @@ impl Checker {
         }
         for gone in view.left.iter().chain(&view.died) {
             if reported.members.remove(&gone.node) != Some(*gone) {
-                return odd(format!("{gone} is gone and was no member"));
+                return odd(format!("{gone} left or died, but was not a member"));
             }
         }
         for member in &view.joined {
             let peer = member.peer();
             if reported.members.insert(member.node, peer).is_some() {
-                return odd(format!("{peer} joined and was a member already"));
+                return odd(format!("{peer} joined, but was already a member"));
             }
         }
         if reported.members.len() as u64 != view.size {
             let (reported, size) = (reported.members.len(), view.size);
             return odd(format!(
-                "its changes lead to {reported} members, it says {size}"
+                "its changes lead to {reported} members, but its size is {size}"
             ));
         }
         Ok(())

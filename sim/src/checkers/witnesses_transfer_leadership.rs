@@ -16,7 +16,7 @@ pub const BOUND_NS: u64 = 10_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     since: BTreeMap<NodeId, (NodeId, u64)>,
-    /// What timers and clocks add to the bound of each node.
+    /// Each node's extra time for longer timers or a slow clock.
     pub(super) extra_ns: Extra,
 }
 
@@ -37,7 +37,7 @@ impl Checker {
         let led_for = now - since;
         must!(
             led_for <= BOUND_NS + self.extra_ns.of(witness),
-            "{witness} is a witness and has led for {} ms beside {target}, which could",
+            "{witness} is a witness and has led for {} ms although {target} could take over",
             led_for / 1_000_000
         )
     }

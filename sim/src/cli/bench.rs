@@ -10,31 +10,31 @@ use crate::{meter, mutants};
 
 #[derive(Arguments, Debug)]
 pub(super) struct Args {
-    /// Only these cases; all but `shrink` and `day` without it.
+    /// The cases to run. Default: all except `shrink` and `day`.
     #[arg(value_enum)]
     cases: Vec<Case>,
-    /// Threads; all cores without it.
+    /// The number of threads. Default: one per core.
     #[arg(short = 'j', long)]
     jobs: Option<usize>,
-    /// Plans of the case `chaos`.
+    /// The number of plans in the case `chaos`.
     #[arg(long, default_value_t = 400)]
     plans: usize,
 }
 
-/// What can be measured.
+/// A benchmark case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Case {
-    /// Simulated hours of five nodes under chaos in a minute, on all cores.
+    /// Simulated hours per minute for five nodes with random faults, on all cores.
     Chaos,
     /// The mean cost of one step of a node.
     Step,
     /// A hundred nodes for one simulated hour.
     Hundred,
-    /// A thousand nodes for a simulated minute, from the first start on.
+    /// A thousand nodes for one simulated minute, including their start.
     Thousand,
-    /// Whether five nodes hold more after 24 simulated hours than before.
+    /// Whether the memory use of five nodes grows over 24 simulated hours.
     Day,
-    /// How small failing plans become, and how soon; needs a build with bugs.
+    /// How far and how fast failing plans shrink. Needs `--features mutants`.
     Shrink,
 }
 

@@ -23,9 +23,9 @@ use crate::why::{self, Fact};
 
 #[derive(Args, Debug)]
 pub(super) struct Shrink {
-    /// A scenario's name, a scenario or plan file, or `swarm`.
+    /// A scenario name, a scenario or plan file, or `swarm`.
     plan: PathBuf,
-    /// The seed; without it the one that the file names, or 1.
+    /// The seed. Default: the seed in the file, or 1.
     #[arg(long)]
     seed: Option<u64>,
     /// The most timings under which a smaller plan is tried.
@@ -34,44 +34,44 @@ pub(super) struct Shrink {
     /// Begin no new attempt after this many runs.
     #[arg(long, default_value_t = 20_000)]
     runs: usize,
-    /// Threads; all cores without it.
+    /// The number of threads. Default: one per core.
     #[arg(short = 'j', long)]
     jobs: Option<usize>,
-    /// Where the small plan goes; beside the plan, as `.min.plan`, without it.
+    /// The file for the shrunk plan. Default: `NAME.min.plan` next to the input.
     #[arg(short, long)]
     output: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Diff {
-    /// A scenario's name, or a plan file.
+    /// The first run: a scenario name or a plan file.
     a: String,
-    /// Another; without it, a trace file must be given.
+    /// The second run. Required unless `--against-trace` is given.
     b: Option<String>,
-    /// Compare with the rows that `sim run --trace-out` wrote.
+    /// Compare with a trace file that `sim run --trace-out` wrote.
     #[arg(long, conflicts_with = "b", required_unless_present = "b")]
     against_trace: Option<PathBuf>,
-    /// The seed; without it the one that the file names, or 1.
+    /// The seed. Default: the seed in the file, or 1.
     #[arg(long)]
     seed: Option<u64>,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Why {
-    /// A scenario's name, a scenario or plan file, or `swarm`; or a recording, or a directory
-    /// of recordings.
+    /// A scenario name, a scenario or plan file, `swarm`, a recording, or a directory of
+    /// recordings.
     #[arg(value_name = "PLAN|RECORDING")]
     what: PathBuf,
-    /// The seed; without it the one that the file names, or 1.
+    /// The seed. Default: the seed in the file, or 1.
     #[arg(long)]
     seed: Option<u64>,
-    /// The node.
+    /// The node that the fact is about, such as n3.
     #[arg(value_parser = replay::node)]
     node: NodeId,
-    /// What is to be explained.
+    /// The fact to explain.
     #[arg(value_enum)]
     fact: Fact,
-    /// The first such fact at or after this moment; the last one without it.
+    /// Explain the first occurrence at or after this time. Default: the last occurrence.
     #[arg(long, value_parser = replay::span)]
     at: Option<u64>,
 }
@@ -88,13 +88,13 @@ fn read_trace(path: &Path) -> Result<Vec<Row>, String> {
     diff::from_text(&text).map_err(|problem| format!("trace {name}: {problem}"))
 }
 
-/// The one plan that a name or a file has under a seed.
+/// Resolves a scenario name or a file to its plan for one seed.
 pub(super) fn find(what: &str, seed: Option<u64>) -> Result<Plan, Failure> {
     let input = ResolvedInput::find(what)?;
     let Seeds { first, last } = input.seeds();
     if seed.is_none() && first < last {
         complain(format!(
-            "seed {first} of {first}..{last}; --seed names another"
+            "using seed {first} of {first}..{last}; choose another with --seed"
         ));
     }
     let plan = input.plan(seed.unwrap_or(first))?;
@@ -140,7 +140,7 @@ pub(super) fn shrink(args: &Shrink, json: bool) -> VerbResult {
     }
     let Some(shrunk) = shrink::shrink(&plan, config) else {
         return Err(Failure::from(format!(
-            "{} violates nothing and meets its expectations under seed {}; there is nothing to \
+            "{} passes all checkers and meets its expectations under seed {}; there is nothing to \
              shrink. Try another `--seed`",
             plan.name, plan.seed
         )));

@@ -16,23 +16,23 @@ use crate::replay::{self, Window};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// A scenario's name, a scenario or plan file, or `swarm`; or recordings, and directories of
-    /// them.
+    /// A scenario name, a scenario or plan file, or `swarm`; or any number of recordings and
+    /// directories of recordings.
     #[arg(required = true, value_name = "PLAN|RECORDING")]
     what: Vec<PathBuf>,
-    /// The seed; without it the one that the file names, or 1.
+    /// The seed. Default: the seed in the file, or 1.
     #[arg(long)]
     seed: Option<u64>,
-    /// No events, only how it ended.
+    /// Print only the result, not the events.
     #[arg(long)]
     quiet: bool,
-    /// Tell only what happened from this moment on, such as 12.4s.
+    /// Print only the events from this time on, such as 12.4s.
     #[arg(long, value_parser = replay::span)]
     from: Option<u64>,
-    /// Tell only so much of it, such as 2s.
+    /// Print only the events within this length of time, such as 2s.
     #[arg(long = "for", value_parser = replay::span)]
     length: Option<u64>,
-    /// Tell only what happened to this node, beside the faults.
+    /// Print only the events of this node, and the faults.
     #[arg(long, value_parser = replay::node)]
     node: Option<NodeId>,
     /// Step through the events: n or enter next, b back, s [node] state, q quit.
@@ -56,7 +56,7 @@ impl Args {
     /// Returns the lines of the selected events. With `--step`, runs the stepper instead.
     fn lines(&self, record: &Record, json: bool) -> Result<Vec<String>, Failure> {
         if self.step && json {
-            return Err("--step talks in lines; it cannot answer with one JSON object".into());
+            return Err("--step is interactive and cannot be combined with --json".into());
         }
         let from_ns = self.from.unwrap_or(0);
         let until = |length| from_ns.saturating_add(length);
@@ -99,7 +99,7 @@ impl Args {
             say(summary(plan, &report));
         }
         if let Some((name, Some(expected))) = differing {
-            let what = format!("nondeterminism, or other code: {name} has {expected}");
+            let what = format!("nondeterminism or changed code: {name} has {expected}");
             return Err(Failure::nondeterminism(what));
         }
         Ok(exit_code(report.is_ok()))
@@ -133,7 +133,7 @@ impl Args {
         }
         match unmet {
             Some(expected) => {
-                let what = format!("other recordings, or other code: --expect has {expected}");
+                let what = format!("the recordings or the code differ: --expect has {expected}");
                 Err(Failure::nondeterminism(what))
             }
             None => Ok(exit_code(is_complete)),
@@ -145,12 +145,12 @@ impl Args {
 pub(super) fn read_recordings(paths: &[PathBuf]) -> Result<ImportedRecordings, Failure> {
     let imported =
         recording_import::read(paths).map_err(|error| match error.is_nondeterminism() {
-            true => Failure::nondeterminism(format!("nondeterminism, or other code: {error}")),
+            true => Failure::nondeterminism(format!("nondeterminism or changed code: {error}")),
             false => error.into(),
         })?;
     for file in &imported.skipped {
         let file = file.display();
-        complain(format!("{file}: skipped, it has no intact start"));
+        complain(format!("{file}: skipped: its start is missing or torn"));
     }
     for boot in &imported.recorded_boots {
         if let Some(panic) = &boot.panic {
@@ -172,12 +172,12 @@ fn print_summary(imported: &ImportedRecordings, is_complete: bool) {
     if let Some(unix_ns) = imported.unix_ns {
         let (seconds, millis) = (unix_ns / 1_000_000_000, unix_ns / 1_000_000 % 1_000);
         say(format!(
-            "t=0 is second {seconds}.{millis:03} of Unix time by the wall clocks"
+            "t=0 is second {seconds}.{millis:03} of Unix time, according to the wall clocks"
         ));
     }
     if imported.drift_ns > 0 {
         say(format!(
-            "the clocks drifted apart: moments of different nodes are comparable to {} only",
+            "the clocks drifted apart: times of different nodes may be off by up to {}",
             span(imported.drift_ns)
         ));
     }
@@ -186,8 +186,8 @@ fn print_summary(imported: &ImportedRecordings, is_complete: bool) {
 fn line((index, recorded_boot): (usize, &RecordedBoot)) -> String {
     let place = &recorded_boot.place;
     let accuracy = match (place.earlier_ns, place.later_ns) {
-        (Some(0), Some(0)) if index == 0 => "the other clocks are compared with its".to_string(),
-        (Some(earlier), Some(later)) => format!("true within -{} +{}", span(earlier), span(later)),
+        (Some(0), Some(0)) if index == 0 => "reference clock".to_string(),
+        (Some(earlier), Some(later)) => format!("accurate to -{} +{}", span(earlier), span(later)),
         (Some(earlier), None) => format!("at most {} earlier, no bound on later", span(earlier)),
         (None, Some(later)) => format!("at most {} later, no bound on earlier", span(later)),
         (None, None) => "placed by its wall clock alone".to_string(),

@@ -18,22 +18,22 @@ use crate::scenarios;
 /// What to run, and how.
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// A scenario's name, a scenario or plan file (`-`: the standard input), or `swarm` for what
-    /// the seed draws.
+    /// A scenario name, a scenario or plan file (`-` for the standard input), or `swarm` for a
+    /// random plan from the seed.
     what: String,
-    /// The seed; without it the one that the file names, or 1.
+    /// The seed. Default: the seeds in the file, or 1.
     #[arg(long)]
     seed: Option<u64>,
-    /// What carries the plan out.
+    /// The engine that runs the plan.
     #[arg(long, value_enum, default_value_t = Engine::Des)]
     engine: Engine,
     /// Run twice and compare the traces.
     #[arg(long)]
     check: bool,
-    /// No events, only how it ended.
+    /// Print only the result, not the events.
     #[arg(long)]
     quiet: bool,
-    /// Write the plan, in which nothing is left to chance, to this file as well.
+    /// Also write the plan, with all random choices resolved, to this file.
     #[arg(long)]
     save: Option<PathBuf>,
     /// Write every event to this file, to be compared by `sim diff`.
@@ -50,7 +50,9 @@ pub(super) fn list(json: bool) -> VerbResult {
         return Ok(OK);
     }
     all.for_each(|it| say(format!("{:<16} {}", it.name, it.about)));
-    say(format!("{SWARM:<16} what the seed draws from everything"));
+    say(format!(
+        "{SWARM:<16} a random plan, generated from the seed"
+    ));
     say(format!("mutants: {}", mutant_names().join(" ")));
     Ok(OK)
 }
@@ -61,7 +63,7 @@ impl Args {
             let seed = self.seed.map(|seed| format!(" --seed {seed}"));
             let (what, seed) = (&self.what, seed.unwrap_or_default());
             return Err(Failure::from(format!(
-                "this program carries plans out by itself; for the engine madsim run \
+                "this program has only the engine `des`; for madsim, run \
                  `cargo madsim run {what}{seed}`"
             )));
         }
@@ -69,7 +71,7 @@ impl Args {
         let seeds = self.seed.map_or(input.seeds(), Seeds::one);
         if seeds.first < seeds.last {
             if self.save.is_some() || self.trace_out.is_some() {
-                return Err("--save and --trace-out are for one seed; name it by --seed".into());
+                return Err("--save and --trace-out need one seed; choose it with --seed".into());
             }
             return self.run_all(&input, seeds, json);
         }
@@ -88,14 +90,14 @@ impl Args {
     /// Runs a range of seeds and prints one line for each, without events.
     fn run_all(&self, input: &ResolvedInput, seeds: Seeds, json: bool) -> VerbResult {
         let (mut rows, mut code) = (Vec::new(), OK);
-        // Most warnings are alike under all seeds, so only one seed shows them.
+        // Most warnings are the same for all seeds, so print those of one seed only.
         let (mut warnings, mut drew_again) = (Vec::new(), Vec::new());
         for seed in seeds.first..=seeds.last {
             let plan = input.plan(seed)?;
             check_mutant(plan.mutant.as_deref())?;
             let mut report = des::run(&plan, Options::default());
             if self.check && des::run(&plan, Options::default()).fingerprint != report.fingerprint {
-                let what = format!("nondeterminism: seed {seed} has two traces");
+                let what = format!("nondeterminism: two runs of seed {seed} differ");
                 return Err(Failure::nondeterminism(what));
             }
             code = code.max(exit_code(report.is_ok()));

@@ -30,36 +30,36 @@ pub(super) struct Args {
     /// Run each mutant in turn until it is caught.
     #[arg(long, conflicts_with_all = ["mutant", "seeds", "minutes", "start", "focus"])]
     mutants: bool,
-    /// List the named situations that never occurred; with `all`, fail if there is one.
+    /// List the coverage marks that no run hit; with `all`, fail if there are any.
     #[arg(long, value_enum, num_args = 0..=1, default_missing_value = "list")]
     marks: Option<Marks>,
-    /// Write one line a seed to this file: the seed and its trace hash.
+    /// Write one line per seed to this file: the seed and its trace hash.
     #[arg(long)]
     hashes: Option<PathBuf>,
 }
 
 #[derive(Arguments, Debug)]
 pub(super) struct Check {
-    /// How many.
+    /// The number of seeds.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// The first.
+    /// The first seed.
     #[arg(long, default_value_t = 0)]
     start: u64,
-    /// Threads of each process; all cores without it.
+    /// The number of threads in each process. Default: one per core.
     #[arg(short = 'j', long)]
     jobs: Option<usize>,
-    /// The second process is this program, perhaps of another build.
+    /// The program to run as the second process, such as another build. Default: this program.
     #[arg(long)]
     against: Option<PathBuf>,
 }
 
-/// What becomes of situations that never occurred.
+/// How to treat coverage marks that no run hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Marks {
-    /// They are listed.
+    /// List them.
     List,
-    /// They are listed, and each is a failure.
+    /// List them, and fail if there are any.
     All,
 }
 
@@ -71,7 +71,7 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
     check_mutant(config.mutant.as_deref())?;
     let (mut progress, mut files) = (Progress::new(config, json), Vec::new());
     let summary = soak::soak(config, |summary| {
-        // At once: a long soak may be interrupted.
+        // Save each failure immediately, because a long soak may be interrupted.
         if let Some((plan, report)) = summary.failures.get(files.len()) {
             progress.clear();
             files.push((plan.seed, save_failure(plan, report, config.focus, json)));

@@ -15,16 +15,16 @@ use crate::view::{Caption, Page, Window, build_model, render};
 /// What to draw, and where to write it.
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// A scenario's name, a scenario or plan file, or `swarm` for what the seed draws; or a
+    /// A scenario name, a scenario or plan file, `swarm` for a random plan from the seed, a
     /// recording of a real node, or a directory of recordings.
     what: String,
-    /// The seed; without it the one that the file names, or 1.
+    /// The seed. Default: the seed in the file, or 1.
     #[arg(long)]
     seed: Option<u64>,
-    /// Open the page at this moment, such as 12.4s; 2 s before a violation, else at 0 without it.
+    /// Open the page at this time, such as 12.4s. Default: 2 s before a violation, or 0.
     #[arg(long, value_parser = replay::span)]
     from: Option<u64>,
-    /// Open it with so much in view, such as 2s.
+    /// The length of time in view when the page opens, such as 2s.
     #[arg(long = "for", value_parser = replay::span)]
     length: Option<u64>,
     /// The file to write, or `-` for the standard output.
@@ -96,7 +96,7 @@ fn print_summary(file: &str, caption: &Caption, page: &Page, json: bool) {
     let (messages, events) = (page.messages_left_out, page.events_left_out);
     if messages > 0 || events > 0 {
         complain(format!(
-            "{messages} messages and {events} events are left out for the page's size"
+            "{messages} messages and {events} events are omitted to limit the page's size"
         ));
     }
 }

@@ -1,4 +1,4 @@
-//! Formats messages between nodes: the name of each, and what it says.
+//! Formats messages between nodes: the name of each, and a summary of its content.
 
 use quorate_core::membership::Update;
 use quorate_core::raft::AppendOutcome;
@@ -15,7 +15,7 @@ pub fn message(message: &Message) -> String {
     format!("{name} {text}").trim_end().to_string()
 }
 
-/// The name of a message, and what it says. An `Append` without entries is called a heartbeat.
+/// The name and a summary of a message. An `Append` without entries is called a heartbeat.
 pub(crate) fn name_and_text(message: &Message) -> (&'static str, String) {
     match message {
         Message::Membership(message) => of_membership(message),
@@ -92,7 +92,7 @@ fn of_raft(message: &raft::Message) -> (&'static str, String) {
             };
             ("AppendReply", format!("in term {}: {outcome}", m.term))
         }
-        M::TimeoutNow(m) => ("TimeoutNow", format!("out of term {}", m.term)),
+        M::TimeoutNow(m) => ("TimeoutNow", format!("in term {}", m.term)),
         M::InstallSnapshot(m) => {
             let (of, from, len) = (&m.part.of, m.part.offset, m.part.bytes.len());
             let text = format!("of {}, {len} bytes from {from} of {}", of.index, of.len);
@@ -113,16 +113,16 @@ fn of_raft(message: &raft::Message) -> (&'static str, String) {
         M::NewLog(m) => ("NewLog", format!("{:016x}", m.id)),
         M::NewLogReply(m) => {
             let text = match (m.yours, m.own) {
-                (Some(_), Some(_)) => "known, ours is new as well",
-                (Some(_), None) => "known since the cluster was bootstrapped",
-                (None, _) => "unknown, there is a cluster",
+                (Some(_), Some(_)) => "log id noted; the sender's log is new too",
+                (Some(_), None) => "log id known from the bootstrap",
+                (None, _) => "log id unknown; a cluster exists",
             };
             ("NewLogReply", text.to_string())
         }
         M::VoterQuery(m) => ("VoterQuery", format!("does {} vote?", m.node)),
         M::VoterInfo(m) => {
             let votes = if m.has_vote { "votes" } else { "does not vote" };
-            let text = format!("{} {votes}, by a log up to {}", m.node, m.last_index);
+            let text = format!("{} {votes}, as of entry {}", m.node, m.last_index);
             ("VoterInfo", text)
         }
     }

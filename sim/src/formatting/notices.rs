@@ -49,7 +49,7 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
         Notice::Member(event) => of_member_event(event, from),
         Notice::Membership(notice) => of_membership(notice),
         Notice::View(view) => of_view(view),
-        Notice::NotAdmitted { node } => plain(format!("ignores {node}, no member")),
+        Notice::NotAdmitted { node } => plain(format!("ignores non-member {node}")),
         Notice::Removed { node, at } => plain(format!("{node} is removed by entry {at}")),
         Notice::SessionsPlaced(buckets) => {
             plain(format!("{} buckets of sessions placed", buckets.len()))
@@ -95,14 +95,14 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
         ),
         Notice::DiskStalled => plain("disk stalled"),
         Notice::OutboxDropped { to, messages } => {
-            let why = "no connection in time, or too many".to_string();
-            change(format!("gave up {messages} messages to {to}"), why)
+            let why = "no connection in time, or queue full".to_string();
+            change(format!("dropped {messages} messages to {to}"), why)
         }
     }
 }
 
-/// Formats a notice of the step that has these actions. Membership reports a boot that a later one
-/// replaces as left, also if it crashed; only the join in the same step shows the difference.
+/// Formats a notice in the context of its step's actions. Membership reports a replaced boot as
+/// left, even if it crashed. Only the join of the new boot in the same step shows the difference.
 #[must_use]
 pub fn notice_among(actions: &[Action], told: &Notice, from: Option<NodeId>) -> Change {
     let mut change = notice(told, from);
@@ -130,7 +130,7 @@ fn of_membership(notice: &membership::Notice) -> Change {
             accused_by(*accuser),
         ),
         N::FlapDamped { accuser } => change(
-            "dead too often, waits before it returns",
+            "declared dead too often, delays its refutation",
             accused_by(*accuser),
         ),
         N::PeerFault { from, fault } => change(
@@ -143,7 +143,7 @@ fn of_membership(notice: &membership::Notice) -> Change {
 
 fn partition(status: &PartitionStatus) -> String {
     match status {
-        PartitionStatus::Whole => "all reach each other".to_string(),
+        PartitionStatus::Whole => "all nodes reach each other".to_string(),
         PartitionStatus::Split { groups } => {
             let groups = groups.iter().map(|group| joined(group, " "));
             format!("split into {}", joined(groups, " | "))
@@ -166,13 +166,13 @@ fn of_placement(notice: &placement::Notice) -> Change {
         placement::Notice::Drained {
             restart: Some(plan),
         } => change(
-            "is drained, and to restart",
+            "is drained and should restart",
             format!("the rolling restart of entry {plan}"),
         ),
         placement::Notice::Restart(plan) => {
             let what = match (&plan.end, plan.current) {
                 (Some(end), _) => format!("rolling restart: {end}"),
-                (None, Some(peer)) => format!("rolling restart: the turn of {peer}"),
+                (None, Some(peer)) => format!("rolling restart: {peer} restarts"),
                 (None, None) => "a rolling restart begins".to_string(),
             };
             change(what, format!("{} done", plan.done))
@@ -244,8 +244,8 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
             granted,
             refused,
         } => change(
-            format!("term {term} is not won"),
-            format!("attempt {attempts}: {granted} for, {refused} against, the others silent"),
+            format!("term {term} election failed"),
+            format!("attempt {attempts}: {granted} for, {refused} against, no other reply"),
         ),
         N::Removed { term } => change(format!("term {term} steps down"), "it is no longer a voter"),
         N::TransferBegun { to, why } => change(format!("hands over to {to}"), format!("{why:?}")),
@@ -256,7 +256,7 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
         N::SnapshotTaken { index, bytes } => plain(format!("snapshot of {index}, {bytes} bytes")),
         N::SnapshotInstalled { from, index, bytes } => change(
             format!("installs the snapshot of {index}, {bytes} bytes"),
-            format!("{from} does not keep the log before it"),
+            format!("{from} has compacted its log"),
         ),
         N::Rebuilding { leader } => {
             change(format!("asks {leader} to demote it"), "its disk was lost")
@@ -267,9 +267,9 @@ fn of_raft_notice(notice: &raft::Notice) -> Change {
         ),
         N::Bootstrapped => change(
             "bootstraps the cluster",
-            "all initial voters are there, and none has seen one",
+            "all initial voters are up, and none knows of an existing cluster",
         ),
-        N::Waiting(waiting) => change("takes no part yet", waiting.to_string()),
+        N::Waiting(waiting) => change("does not participate yet", waiting.to_string()),
         N::PeerFault { from, fault } => {
             change(format!("raft: {from} broke a rule"), format!("{fault:?}"))
         }
@@ -322,15 +322,15 @@ fn cause(cause: Cause) -> String {
         Cause::LeaderSteppedDown => "the leader stepped down".to_string(),
         Cause::PreVotesWon => "a majority would vote".to_string(),
         Cause::VotesWon => "a majority voted".to_string(),
-        Cause::ElectionLost => "a majority refused, or time was over".to_string(),
-        Cause::HigherTerm(term) => format!("heard of term {term}"),
+        Cause::ElectionLost => "a majority refused, or the election timed out".to_string(),
+        Cause::HigherTerm(term) => format!("saw the higher term {term}"),
         Cause::LeaderFound(leader) => format!("{leader} leads"),
         Cause::QuorumLost => "no majority answered".to_string(),
         Cause::Bootstrapped => "the cluster was just bootstrapped".to_string(),
         Cause::VoterAdded => "the log makes it a voter".to_string(),
         Cause::VoterRemoved => "the log makes it a learner".to_string(),
-        Cause::LeadershipTransferred => "the leader called it to take over".to_string(),
-        Cause::DiskStalled => "its disk stalls and nobody took over".to_string(),
+        Cause::LeadershipTransferred => "leadership transfer".to_string(),
+        Cause::DiskStalled => "its disk stalls and no voter took over".to_string(),
     }
 }
 

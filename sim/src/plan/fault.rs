@@ -18,7 +18,7 @@ pub enum Fault {
     Calm(NetworkLinks),
     /// A process crashes.
     Crash(Who, Crash),
-    /// A crashed process is started again; every one, if none is named.
+    /// A crashed process restarts. If no node is named, all crashed processes restart.
     Restart(Option<Who>, RestartOptions),
     /// The connections over these links become half-open: sent data vanishes, and neither end is
     /// notified.
@@ -31,7 +31,7 @@ pub enum Fault {
     Pause(Who),
     /// A paused process resumes.
     Resume(Who),
-    /// Each event takes a node this long, and later events queue up.
+    /// A node needs this long for each event, and later events queue up.
     SlowCpu(Who, Span),
     /// A node's clock runs fast by this many parts per million, or slow if negative.
     Drift(Who, i64),
@@ -99,62 +99,62 @@ pub enum Hostile {
     Member,
     /// A node that the leader is asked to remove at that moment.
     Removed,
-    /// The holder of a copy of this node's key.
+    /// A peer that holds a copy of the given node's key.
     CopyOf(u64),
-    /// A client of the node, which itself is honest.
+    /// A hostile client of the node. The node itself is honest.
     Client,
 }
 
 /// A command that a plan makes a host give to its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeCommand {
-    /// To leave; its process ends when it has.
+    /// Leave the cluster. The process ends once the node has left.
     Leave,
-    /// To hand leadership over, to this node or to the best one.
+    /// Transfer leadership to the given node, or to the best candidate.
     Transfer(Option<u64>),
-    /// To make this node a voter.
+    /// Make the given node a voter.
     AddVoter(u64),
-    /// To make this node a learner.
+    /// Make the given node a learner.
     RemoveVoter(u64),
-    /// To remove this node from the cluster. Its process ends when it learns of that.
+    /// Remove the given node from the cluster. Its process ends when it learns of that.
     RemoveNode(u64),
-    /// To admit this removed node again.
+    /// Admit a removed node again.
     AdmitNode(u64),
-    /// To raise the feature level to this one.
+    /// Raise the feature level to the given one.
     RaiseLevel(u8),
-    /// To list its members.
+    /// List the members.
     Members,
-    /// To report its status.
+    /// Report the node's status.
     Status,
-    /// To report the holder of a role.
+    /// Report the holder of a role.
     Role(String),
-    /// To give a role to this node, if it is still held under this epoch; without one, under the
+    /// Grant a role to the given node, if the role is still at the given epoch. The default is the
     /// epoch that the asked node knows.
     Grant(String, u64, Option<u64>),
-    /// To take a role from its holder, on the same condition.
+    /// Release a role, with the same epoch condition as `Grant`.
     Release(String, Option<u64>),
-    /// To read a register.
+    /// Read a register.
     Read(String),
-    /// To write a register under the role `primary`: the key, the value, and the version that it
+    /// Write a register under the role `primary`: the key, the value, and the version that it
     /// must have, if any.
     Write(String, String, Option<u64>),
-    /// To restart all members that it knows alive, one after the other.
+    /// Restart all members that the node sees as alive, one after the other.
     RollingRestart,
-    /// To pause placement for this long.
+    /// Pause placement for this long.
     PausePlacement(Span),
-    /// To end the pause that it knows of.
+    /// End the placement pause that the node knows of.
     ResumePlacement,
-    /// To hand over leadership, its roles and its sessions.
+    /// Hand over the node's leadership, roles and sessions.
     Drain,
-    /// To end its drain.
+    /// End the node's drain.
     EndDrain,
-    /// To put a command that changes nothing through the log.
+    /// Commit a no-op command through the log.
     Barrier,
-    /// To write a key of its own state.
+    /// Write a key of the node's gossiped state.
     SetState(String, String),
-    /// To delete a key of its own state.
+    /// Delete a key of the node's gossiped state.
     DeleteState(String),
-    /// To read the gossiped state of all nodes under this key prefix.
+    /// Read the gossiped state of all nodes under this key prefix.
     ReadState(String),
 }
 

@@ -31,7 +31,7 @@ pub struct ReplayedNodes<'a> {
 }
 
 impl<'a> ReplayedNodes<'a> {
-    /// Before the first trace event.
+    /// Starts before the first trace event.
     #[must_use]
     pub fn new(record: &'a Record) -> ReplayedNodes<'a> {
         ReplayedNodes {
@@ -53,7 +53,7 @@ impl<'a> ReplayedNodes<'a> {
         Some((number, this))
     }
 
-    /// A node that runs.
+    /// The current boot of a node, if it is running.
     #[must_use]
     pub fn get(&self, node: NodeId) -> Option<&ReplayedNode> {
         self.running.get(&node)

@@ -20,7 +20,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// A boot with all its replayed steps.
 #[derive(Clone, Debug)]
 pub(super) struct ReplayedBoot {
-    /// What the import reports of it. `clock::align` finds its place.
+    /// Its entry in the import's result. `clock::align` sets its place on the timeline.
     pub(super) info: RecordedBoot,
     pub(super) start: Start,
     pub(super) unix_ns: Option<u64>,
@@ -112,9 +112,9 @@ fn describe_divergence(replay: &Replay<'_>, error: &ReplayError) -> Option<Strin
         return None;
     };
     let step = replay.last()?;
-    let mut text = format!("\n    told: {}", formatting::event(step.event, None, None));
+    let mut text = format!("\n    event: {}", formatting::event(step.event, None, None));
     for action in formatting::actions(step.actions) {
-        text += &format!("\n    did now: {action}");
+        text += &format!("\n    replayed action: {action}");
     }
     Some(text)
 }

@@ -67,7 +67,7 @@ fn delivered<'a>(
     sent.filter_map(|(digest, steps)| Some(steps.iter().zip(to.received.get(digest)?)))
 }
 
-/// Maps the place of each dialling end to that of its called end, if that was recorded.
+/// Maps the index of each dialling end to that of its accepting end, if that was recorded.
 ///
 /// The pairs that share the most messages go first. Connections between two boots begin with the
 /// same messages, so one that was closed at once can share more with the other end of its successor

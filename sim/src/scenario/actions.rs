@@ -118,7 +118,7 @@ impl Draft {
         let place = clause.place();
         match (lasting, clause.after("for", |it| self.window(it))?) {
             (Lasting::Never, Some(_)) => {
-                Err(place.problem("this is over at once and cannot last `for` a time"))
+                Err(place.problem("this action is instant, so it takes no `for`"))
             }
             (Lasting::Always, None) => Err(clause.problem("expected `for` and how long it lasts")),
             (_, lasts) => Ok(lasts),
@@ -249,7 +249,7 @@ impl Draft {
     fn disk(&mut self, clause: &mut Clause<'_>) -> Parsed<Faults> {
         let all = self.node_list(clause)?;
         let known = "slow stall stalls error fails bit flip";
-        Ok(match clause.one_of("what is wrong with the disk", known)? {
+        Ok(match clause.one_of("a disk fault", known)? {
             "slow" => {
                 let _ = clause.eat("by");
                 let sync = self.span(clause)?;
@@ -276,7 +276,7 @@ impl Draft {
     /// `clock n3 drift +200ppm for 10s`, `clock n3 jump 2s`.
     fn clock(&mut self, clause: &mut Clause<'_>) -> Parsed<Faults> {
         let all = self.node_list(clause)?;
-        if let "drift" | "drifts" = clause.one_of("what a clock does", "drift drifts jump jumps")? {
+        if let "drift" | "drifts" = clause.one_of("a clock fault", "drift drifts jump jumps")? {
             return drift(all, clause);
         }
         let span = self.span(clause)?;
@@ -318,7 +318,7 @@ fn moment_of(clause: &mut Clause<'_>) -> Parsed<CrashPoint> {
         true => "vote",
         false => "persist vote sync",
     };
-    let word = clause.one_of("a moment of its work", known)?;
+    let word = clause.one_of("a crash point", known)?;
     let nth = before.or_else(|| values::ordinal(clause)).unwrap_or(1);
     Ok(match word {
         "persist" => CrashPoint::Persist(nth),

@@ -86,7 +86,7 @@ impl Draft {
                     self.plan.end = self.plan.end.max(later);
                 }
             }
-            // Transactions stop early. The time after a heal is long enough for that.
+            // Transactions stop well before the end. A run with a heal already allows for that.
             if self.plan.workload.transactions.is_some() && self.plan.heal.is_none() {
                 let later = self.plan.end.plus(TRANSACTIONS_MARGIN).min(END_MAX);
                 self.plan.end = self.plan.end.max(later);
@@ -94,7 +94,7 @@ impl Draft {
         }
         let (end, at) = (self.plan.end, self.place_of("end"));
         if end == Span::ZERO || end > END_MAX {
-            let what = format!("a run ends between 0s and {END_MAX}, not at {end}");
+            let what = format!("a run must end between 0s and {END_MAX}, not at {end}");
             self.problems.push(at.conflict(what));
         }
         let default_to_end = |it: &mut crate::expect::Expectation| match &mut it.when {
@@ -108,24 +108,24 @@ impl Draft {
         let (heal, end) = (self.plan.heal, self.plan.end);
         let (heal_at, problems) = (self.place_of("heal"), &mut self.problems);
         if let Some(heal) = heal.filter(|heal| *heal > end) {
-            let what = format!("the heal at {heal} lies after the end at {end}");
+            let what = format!("the heal at {heal} is after the end at {end}");
             problems.push(heal_at.conflict(what));
         }
         for ((place, at), scheduled) in self.scheduled_faults.iter().zip(&self.plan.faults) {
             let at = at.high;
             if at > end {
-                problems.push(place.conflict(format!("{at} lies after the end at {end}")));
+                problems.push(place.conflict(format!("{at} is after the end at {end}")));
             } else if let Some(heal) =
                 heal.filter(|heal| at > *heal && !scheduled.fault.is_benign())
             {
-                let what = format!("{at} lies after the heal at {heal}, when nothing may be wrong");
+                let what = format!("{at} is after the heal at {heal}; no fault may follow it");
                 problems.push(place.conflict(what));
             }
         }
         for (place, expectation) in self.expects.iter().zip(&self.plan.expect) {
             let at = expectation.deadline();
             if at > end {
-                problems.push(place.conflict(format!("{at} lies after the end at {end}")));
+                problems.push(place.conflict(format!("{at} is after the end at {end}")));
             }
         }
     }
@@ -137,7 +137,7 @@ impl Draft {
                 let sum = sums.entry(who).or_insert(Span::ZERO);
                 *sum = sum.plus(span);
                 if *sum > JUMPS_MAX {
-                    let what = format!("the clock of {who} jumps more than 100 years in all");
+                    let what = format!("the clock of {who} jumps more than 100 years in total");
                     return self.problems.push(place.conflict(what));
                 }
             }
@@ -160,10 +160,10 @@ impl Draft {
             } else if let Fault::Resume(_) = repair {
                 format!("n{n} was never paused before {}", at.high)
             } else if self.is_there_under_all_seeds(n) {
-                format!("n{n} is in the cluster already and never left")
+                format!("n{n} is already in the cluster and never left")
             } else {
-                // Only this seed puts another fault first. The plan has no windows left to show
-                // that, so it names the node.
+                // Another fault precedes the first join only under this seed. A plan has no
+                // time windows to show that, so it lists the node as absent.
                 absent.push(n);
                 continue;
             };
@@ -215,7 +215,7 @@ impl Draft {
     /// Whether a fault names the node before its first join, whatever the seed draws.
     fn is_there_under_all_seeds(&self, node: u64) -> bool {
         let who = Who::Node(node);
-        // Of two faults at one time, the earlier one in the text counts as the first.
+        // Faults at the same time are ordered by their position in the text.
         let all = || self.scheduled_faults.iter().zip(&self.plan.faults);
         let joins = all().filter(|(_, it)| it.fault == Fault::Join(who));
         let first_join = joins.map(|((place, at), _)| (at.low, place)).min();

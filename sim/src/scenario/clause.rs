@@ -149,7 +149,7 @@ impl<'t> Clause<'t> {
         let mut problem = self.problem(&format!("expected {what}"));
         problem.what.push_str(&match near {
             Some(word) => format!("; did you mean `{word}`?"),
-            None => format!("; known are {}", words.replace(' ', ", ")),
+            None => format!("; valid words: {}", words.replace(' ', ", ")),
         });
         problem
     }

@@ -19,7 +19,7 @@ pub(super) struct Draft {
     /// Splits the voters into `minority` and `majority`. Drawn on first use in each event.
     pub(super) minority_seed: Option<u64>,
     pub(super) problems: Vec<Problem>,
-    /// What was wrong with the first draws of the seed, if it drew again.
+    /// The conflict in the seed's first draw, if it had to draw again.
     pub(super) conflict: Option<Problem>,
     /// The place of each keyword that may appear only once.
     pub(super) declared: BTreeMap<&'static str, Place>,
@@ -62,7 +62,7 @@ impl Draft {
     /// Records a keyword, and rejects it if it appeared before.
     pub(super) fn declare_once(&mut self, word: &'static str, place: Place) -> Parsed<()> {
         if let Some(Place { line, .. }) = self.declared.get(word) {
-            return Err(place.problem(format!("`{word}` was given in line {line} already")));
+            return Err(place.problem(format!("`{word}` already appears in line {line}")));
         }
         self.declared.insert(word, place);
         Ok(())

@@ -27,7 +27,7 @@ impl Draft {
             word = clause.place();
             let is_timed = when.is_some() || lasts.is_some();
             if is_timed && !matches!(clause.word(), Some("since")) {
-                return Err(word.problem("this expectation has its time already"));
+                return Err(word.problem("this expectation already has a time"));
             }
             if clause.eat("within") {
                 when = Some(When::Within(values::span(clause)?));
@@ -48,7 +48,7 @@ impl Draft {
             when.unwrap_or_else(|| Expectation::default_when(&claim, Span::from_ns(u64::MAX)));
         let expectation = Expectation { claim, since, when };
         if expectation.deadline() < since {
-            let what = format!("this is over before the event it follows, at {since}");
+            let what = format!("the deadline is before the event it follows, at {since}");
             return Err(word.conflict(what));
         }
         self.expect(place, expectation);
@@ -162,7 +162,7 @@ impl Draft {
 
     fn negated_claim(&mut self, clause: &mut Clause<'_>) -> Parsed<Claim> {
         let known = "leader suspicion suspicions death deaths";
-        let belief = match clause.one_of("what must not be", known)? {
+        let belief = match clause.one_of("a word after `no`", known)? {
             "leader" => return Ok(Claim::NoLeader),
             "death" | "deaths" => State::Dead,
             _ => State::Suspect,

@@ -187,7 +187,7 @@ impl Scenario {
         finish(&self.file, &self.text, draft).map(|(plan, _)| plan)
     }
 
-    /// A warning if the seed drew again, because the text then allows less than it seems to.
+    /// A warning if the seed's first draw was invalid: the text allows fewer plans than it seems.
     pub(crate) fn warning(&self, seed: u64) -> Option<String> {
         let Problem { place, what, .. } = parse::parse(&self.text, Some(seed)).conflict?;
         let line = place.line;
@@ -227,7 +227,7 @@ impl Plan {
     /// Writes a plan file.
     ///
     /// # Errors
-    /// [`ScenarioError::File`]. [`ScenarioError::TooLarge`] if the file could not be read again.
+    /// [`ScenarioError::File`]. [`ScenarioError::TooLarge`] if the text exceeds the size limit.
     pub fn write(&self, path: &Path) -> Result<(), ScenarioError> {
         let (name, text) = (path.display().to_string(), self.to_text());
         if text.len() > FILE_BYTES_MAX {

@@ -7,7 +7,7 @@ use super::draft::Draft;
 use super::problem::nearest;
 use crate::plan::{NetworkLinks, PartitionMember, RaftRole, Who};
 
-/// The words for nodes, beside `n1`, `n2` and so on.
+/// The words that select nodes, in addition to `n1`, `n2` and so on.
 const NODES: &str = "\
     leader follower random all everyone zone voters learners minority majority rest";
 
@@ -93,7 +93,7 @@ impl Draft {
             "minority" => Ok(self.side_of_the_voters(true)),
             "majority" => Ok(self.side_of_the_voters(false)),
             "zone" => self.zone(clause),
-            "rest" => Err(place.problem("`rest` stands only in a partition")),
+            "rest" => Err(place.problem("`rest` is valid only in a partition")),
             _ => Ok(numbers(1..=nodes)),
         }
     }
@@ -113,7 +113,7 @@ impl Draft {
         };
         let mut all: Vec<u64> = among.collect();
         if count > all.len() {
-            return Err(place.problem(format!("there are only {} of them", all.len())));
+            return Err(place.problem(format!("there are only {} such nodes", all.len())));
         }
         self.random.shuffle(&mut all);
         Ok(sorted(&mut all[..count]))
@@ -191,7 +191,7 @@ impl Draft {
                 PartitionMember::Others(_) => continue,
             };
             if members[..at].contains(member) {
-                return Err(place.conflict(format!("{name} is in two places")));
+                return Err(place.conflict(format!("{name} appears twice in the partition")));
             }
         }
         Ok(groups)

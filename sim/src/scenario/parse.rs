@@ -27,14 +27,14 @@ const EVENTS: &str = "at between after every expect";
 const CHECK_INTERVAL: Span = Span::from_ms(100);
 /// The shortest interval between transactions, session requests or attacks.
 const SERVICE_INTERVAL_MIN: Span = Span::from_ms(1);
-/// The shortest pause of a client or a reader. An answer can take no time, so without a pause the
-/// simulated time would stand still.
+/// The shortest pause of a client or a reader. An answer can be instant, so without a pause the
+/// simulated time would never advance.
 const PAUSE_MIN: Span = Span::from_us(100);
-/// These decide what other lines mean, so they are read first, in this order.
+/// Other lines depend on these, so they are parsed first, in this order.
 const FIRST: [&str; 3] = ["nodes", "voters", "zones"];
-/// A seed whose draws conflict draws again this often.
+/// How many times a seed draws again if its values conflict with the text.
 const OWN_SPARES: usize = 128;
-/// After that it tries the draws of the seeds below this.
+/// If those conflict too, it tries the draws of the seeds in `0..SPARE_SEEDS`.
 const SPARE_SEEDS: u64 = 256;
 
 /// Parses a text with `seed`, or else with its own first seed. The draft holds the problems.
@@ -64,8 +64,8 @@ pub(super) fn parse(text: &str, seed: Option<u64>) -> Draft {
     }
     let mut random = Seed::from_number(seed).part(2).stream(Stream::Plan);
     let own_spares = std::iter::repeat_with(|| random.word()).take(OWN_SPARES);
-    // All seeds try the same spares last, so a text that one of these makes valid is valid under
-    // all. Neighbouring seeds begin far apart, so that their plans differ.
+    // All seeds try the same spares last, so if one spare gives a valid plan, every seed gets
+    // one. Neighbouring seeds begin far apart, so that their plans differ.
     let first = seed % SPARE_SEEDS * 97;
     let shared = (first..first + SPARE_SEEDS).map(|it| it % SPARE_SEEDS);
     let mut spares = own_spares.chain(shared).map(draw);
@@ -109,7 +109,7 @@ fn seeds(lines: &[Vec<Token<'_>>], problems: &mut Vec<Problem>) -> (Seeds, Optio
         let place = line[0].place;
         let read = match found.1 {
             Some(Place { line, .. }) => {
-                Err(place.problem(format!("`seed` was given in line {line} already")))
+                Err(place.problem(format!("`seed` already appears in line {line}")))
             }
             None => seed_range(&mut Clause::new(line)),
         };
@@ -189,13 +189,13 @@ impl Draft {
             "sessions" => self.sessions(&mut clause)?,
             "queries" => return Err(place.problem("this build has no workload of queries")),
             "workload" => {
-                let what = "say `clients`, `zombies`, `readers`, `messages`, `senders`, \
+                let what = "use `clients`, `zombies`, `readers`, `messages`, `senders`, \
                             `transactions` or `sessions`";
                 return Err(place.problem(what));
             }
             "mutant" => {
-                let name = values::name(&mut clause, "a bug's name", 80)?;
-                // Older files have its former name.
+                let name = values::name(&mut clause, "a mutant name", 80)?;
+                // Older files use the former name of this mutant.
                 let name = name.replace("raises-level-unasked", "applies-unknown-level");
                 self.plan.mutant = Some(name);
             }
@@ -383,7 +383,7 @@ impl Draft {
         clause.require("to")?;
         let to = values::span(clause)?;
         if step == Span::ZERO || to < from {
-            return Err(place.problem("the interval is zero, or `to` lies before `from`"));
+            return Err(place.problem("the interval is zero, or `to` is before `from`"));
         }
         let mut at = from;
         while at <= to {
@@ -404,7 +404,7 @@ impl Draft {
     /// Parses the actions of one event, separated by `;`. One without a verb reuses the last verb.
     fn actions(&mut self, at: Drawn, tokens: &[Token<'_>], place: Place) -> Parsed<()> {
         if tokens.is_empty() {
-            return Err(place.problem("expected what happens then, found the end of the line"));
+            return Err(place.problem("expected an action, found the end of the line"));
         }
         let mut last_verb = None;
         self.minority_seed = None;
@@ -454,12 +454,12 @@ fn unknown_line(line: &[Token<'_>]) -> Problem {
     let (place, begins) = (first.place, HEADER.split(' ').chain(EVENTS.split(' ')));
     place.problem(match nearest(first.text, begins) {
         _ if known(first.text, actions::VERBS).is_some() => {
-            format!("`{word}` needs a moment; write `at 5s {word} …`")
+            format!("`{word}` needs a time; write `at 5s {word} …`")
         }
-        Some(near) => format!("no line begins with `{word}`; did you mean `{near}`?"),
+        Some(near) => format!("unknown keyword `{word}`; did you mean `{near}`?"),
         None => {
             let begins = format!("{EVENTS} {HEADER}").replace(' ', ", ");
-            format!("no line begins with `{word}`; known are {begins}")
+            format!("unknown keyword `{word}`; a line begins with one of: {begins}")
         }
     })
 }
@@ -471,6 +471,6 @@ fn attack(clause: &mut Clause<'_>) -> Parsed<String> {
     if all.contains(&name.as_str()) {
         return Ok(name);
     }
-    let what = format!("no attack is called `{name}`; there are {}", all.join(", "));
+    let what = format!("unknown attack `{name}`; valid names: {}", all.join(", "));
     Err(clause.rejected(what))
 }

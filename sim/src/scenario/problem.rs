@@ -36,7 +36,7 @@ impl Place {
         }
     }
 
-    /// Creates a problem that other drawn times or nodes may not have.
+    /// Creates a problem that a different draw of times or nodes might avoid.
     pub(super) fn conflict(self, what: impl Into<String>) -> Problem {
         Problem {
             is_conflict: true,
@@ -52,7 +52,7 @@ pub struct Problem {
     pub place: Place,
     /// What is wrong, and what to write instead.
     pub what: String,
-    /// It is about times or nodes that the seed may have drawn.
+    /// Whether it concerns times or nodes that the seed may have drawn.
     pub(super) is_conflict: bool,
 }
 

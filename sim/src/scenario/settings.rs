@@ -22,10 +22,10 @@ use crate::span::Span;
 /// Keys that `config` may not set, each with a hint for the error message.
 const RESERVED_KEYS: [(&str, &str); 6] = [
     ("cluster", "every scenario has the cluster `sim`"),
-    ("node", "say `nodes`"),
-    ("address", "addresses are given by the simulator"),
-    ("zone", "say `zones`"),
-    ("voters", "say `voters`"),
+    ("node", "use `nodes`"),
+    ("address", "the simulator assigns addresses"),
+    ("zone", "use `zones`"),
+    ("voters", "use `voters`"),
     (
         "roles",
         "every scenario has the roles `primary`, `archive` and `device`",
@@ -48,7 +48,7 @@ impl Draft {
             }
             Value::Object(_) => values::span(clause)?.to_string(),
             Value::Number(_) => values::number(clause, "a number", 0, u64::MAX)?.to_string(),
-            Value::Bool(_) => clause.one_of("a switch", "true false")?.to_string(),
+            Value::Bool(_) => clause.one_of("a boolean", "true false")?.to_string(),
             Value::String(_) | Value::Null | Value::Array(_) => values::name(clause, "a name", 80)?,
         };
         let node = clause.after("on", |it| self.numbered(it))?;
@@ -116,7 +116,7 @@ fn find(input: &str, keys: Vec<Key>) -> Result<Key, String> {
     });
     let input = renamed.as_deref().unwrap_or(input);
     if let Some(instead) = reserved(input) {
-        return Err(format!("`{input}` is no setting of a scenario: {instead}"));
+        return Err(format!("a scenario cannot set `{input}`: {instead}"));
     }
     if let Some(key) = keys.iter().find(|(name, _)| name == input) {
         return Ok(key.clone());
@@ -149,7 +149,7 @@ fn preset(preset: Preset, node: u64) -> Config {
     config.bootstrap = Bootstrap::Static;
     // Runs are short: a dead voter must be replaced within one.
     config.voter_management.replace_after = Duration::from_secs(4);
-    // A scenario chooses its voters whatever their zones.
+    // A scenario chooses its voters regardless of their zones.
     config.voter_management.rebalance_zones = false;
     config
 }
@@ -195,7 +195,7 @@ fn with_settings(plan: &Plan, node: u64) -> Config {
     // A setting for one node overrides a setting for all nodes.
     settings.sort_by_key(|it| it.node.is_some());
     let mut config = apply(settings.iter().copied(), &config).unwrap_or(config);
-    // An election timeout that the scenario does not set follows the heartbeat and the other one.
+    // Derive an unset bound of the election timeout from the heartbeat and the other bound.
     let is_set = |key| settings.iter().any(|it| it.key == key);
     let raft = &mut config.raft;
     let (min, max) = (raft.election_timeout_min, raft.election_timeout_max);

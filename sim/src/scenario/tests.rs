@@ -216,9 +216,9 @@ fn windows_are_drawn_from_the_seed() {
 #[test]
 fn invalid_scenario_is_refused_with_line_and_column() {
     refused("nodes 3\nvoters 4", "2:8", "4 voters, but only 3 nodes");
-    refused("seed 1\nseed 2", "2:1", "given in line 1");
-    refused("seed 1\nseeds 2..3", "2:1", "given in line 1");
-    refused("nodes 3\nnodes 4", "2:1", "given in line 1");
+    refused("seed 1\nseed 2", "2:1", "already appears in line 1");
+    refused("seed 1\nseeds 2..3", "2:1", "already appears in line 1");
+    refused("nodes 3\nnodes 4", "2:1", "already appears in line 1");
     refused("heal at 30s\nend at 20s", "1:1", "after the end");
     refused("end at 20s\nat 21s crash n1", "2:8", "after the end");
     refused("heal at 20s\nat 21s crash n1", "2:8", "after the heal");
@@ -231,7 +231,7 @@ fn invalid_scenario_is_refused_with_line_and_column() {
     );
     refused("at 5s restart n1", "1:7", "never crashed");
     refused("at 5s crash n1\nat 4s restart n1", "2:7", "never crashed");
-    refused("at 5s partition n1 n2 | n2 n3", "1:17", "two places");
+    refused("at 5s partition n1 n2 | n2 n3", "1:17", "appears twice");
     refused("at 5s cut n1 -> n1", "1:11", "reaches itself");
     refused("expect route n1 n1 direct", "1:17", "reaches itself");
     refused(
@@ -263,7 +263,7 @@ fn misspelled_words_get_a_suggestion() {
     refused("at 5s crash n1 trn", "1:16", "did you mean `torn`");
     refused("expect laeder within 2s", "1:8", "did you mean `leader`");
     refused("expect leader wthin 2s", "1:15", "did you mean `within`");
-    refused("crash n1", "1:1", "needs a moment");
+    refused("crash n1", "1:1", "needs a time");
     refused("at 5 crash n1", "1:4", "with its unit");
     refused("preset lam", "1:8", "did you mean `lan`");
     refused(
@@ -313,7 +313,7 @@ fn setting_reaches_the_config_and_a_bad_one_is_refused_with_its_line() {
     let raft = super::config(&alone, 1, 0).unwrap().raft.clone();
     let timeouts = [raft.election_timeout_min, raft.election_timeout_max];
     assert_eq!(timeouts.map(|it| it.as_millis()), [300, 600]);
-    refused("config voters 3", "1:8", "say `voters`");
+    refused("config voters 3", "1:8", "use `voters`");
     refused("config raft.heartbeat_interval 5", "1:32", "with its unit");
     refused("config control.proposals_max many", "1:30", "a number");
     let twice = "config control.proposals_max 7\nconfig control.proposals_max 8";
@@ -559,11 +559,7 @@ fn contradictions_are_refused_with_their_reason() {
         ("voters 2\nat 5s crash minority", "2:13", "no minority"),
         ("nodes 5\nat 5s hostile n2 for 3s", "2:", "may not vote"),
         ("at 5s pause n1 for 18446744073s", "1:", "1000 days"),
-        (
-            "expect leader within 2s by 9s",
-            "1:",
-            "has its time already",
-        ),
+        ("expect leader within 2s by 9s", "1:", "already has a time"),
     ] {
         refused(text, at, what);
     }

@@ -58,7 +58,7 @@ const SPAN_MAX: Span = Span::from_ms(1000 * 24 * 3_600_000);
 pub(super) fn span(clause: &mut Clause<'_>) -> Parsed<Span> {
     let found = clause.word().and_then(Span::parse);
     if found.is_some_and(|span| span > SPAN_MAX) {
-        return Err(clause.problem("no time here is longer than 1000 days"));
+        return Err(clause.problem("a time must not exceed 1000 days"));
     }
     let what = "a time with its unit, such as 1.5s, 200ms or 50us";
     clause.take(what, Span::parse)
@@ -109,7 +109,7 @@ pub(super) fn ordinal(clause: &mut Clause<'_>) -> Option<u32> {
 /// # Errors
 /// The next token is not a percentage from 0% to 100%.
 pub(super) fn permille(clause: &mut Clause<'_>) -> Parsed<u16> {
-    clause.take("a share from 0% to 100% in steps of 0.1%", |word| {
+    clause.take("a percentage from 0% to 100% in steps of 0.1%", |word| {
         let number = word.strip_suffix('%')?;
         let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
         let whole: u16 = whole.parse().ok()?;

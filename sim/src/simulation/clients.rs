@@ -1,5 +1,5 @@
 //! The clients: each has one request open at a time, retries it under the same number until it
-//! takes effect, and goes on to the next. Each try names the epoch that the asked node knows, so a
+//! takes effect, and then makes the next. Each try names the epoch that the asked node knows, so a
 //! write that is refused for its epoch succeeds under the next one.
 //!
 //! A stale client keeps using the epoch it once saw, like a process that was paused while its role
@@ -110,8 +110,8 @@ impl Clients {
         now.checked_sub(self.begin_ns).filter(|_| !is_over)
     }
 
-    /// The open request again, or a new one, under the epoch that a node sees; nothing before there
-    /// is an epoch.
+    /// Retries the open request or begins a new one, under the epoch that a node sees. Returns
+    /// `None` before there is an epoch, and after the last request.
     fn ask(&mut self, client: usize, epoch: Epoch, now: u64) -> Option<(Ticket, Command)> {
         let state = &mut self.all[client];
         if !state.is_stale_client || state.held == Epoch(0) {
@@ -141,7 +141,7 @@ impl Clients {
         Some((ticket, Command::Propose { request, command }))
     }
 
-    /// Whose open request a ticket belongs to; none if it is answered already, or no client's.
+    /// The open request of a ticket; `None` if it is answered already or belongs to no client.
     fn asked(&self, ticket: Ticket) -> Option<Asked> {
         let client = usize::try_from(ticket.0 >> 48).ok()?.checked_sub(1)?;
         let state = self.all.get(client)?;
@@ -280,7 +280,7 @@ impl Simulation {
                 outcome: Err(Refused::Superseded),
                 ..
             }) => {
-                let what = format!("somebody else made a later request of {client_id}");
+                let what = format!("another sender made a later request as {client_id}");
                 return self.verify("hostile_peer", Err(what));
             }
             Ok(Answer::Applied {
@@ -293,7 +293,7 @@ impl Simulation {
             Err(Refusal::Unknown | Refusal::Left | Refusal::Pending) => AttemptOutcome::Again,
             Ok(_) | Err(_) => {
                 let id = self.hosts[host].id;
-                let what = format!("{id} gave {client_id} an answer that fits no write");
+                let what = format!("{id} gave {client_id} an answer that is invalid for a write");
                 return self.verify("acknowledged_survive", Err(what));
             }
         };

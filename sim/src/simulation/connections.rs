@@ -21,7 +21,7 @@ const RETRY_NS: u64 = 20_000_000;
 const SEGMENT_BYTES: usize = 64 * 1024;
 /// A socket is full while this many bytes are in flight.
 const SOCKET_BYTES: usize = 256 * 1024;
-/// The memory of a segment up to this size is used again.
+/// The memory of a segment up to this size is reused.
 const SPARE_SEGMENT_BYTES: usize = 512;
 
 impl Simulation {
@@ -127,7 +127,7 @@ impl Simulation {
         process.links.push((conn, end));
         process.open_links.insert((conn, end));
         let (now, transport) = (process.clock.at(self.now), process.transport.clone());
-        // The simulated certificate says who is at the other end.
+        // The simulated certificate identifies the other end.
         let traffic = || Traffic::new(transport.clone());
         process.sessions.begin(other, traffic);
         let peer = claimed.unwrap_or(process.node.view().me());
@@ -160,7 +160,7 @@ impl Simulation {
             return;
         };
         let (pending, _) = process.dials[dial];
-        // The node would take the failure of another dial for that of its own.
+        // The node would mistake the failure of another dial for that of its own.
         if pending.is_solicited {
             let failed = Event::DialFailed {
                 address: pending.address,
@@ -183,7 +183,7 @@ impl Simulation {
         let from = state.ends.get_mut(end).filter(|end| end.open)?;
         self.scratch.clear();
         let code = message.encode(&mut self.scratch);
-        // What a full queue refuses is lost, as the contract of `Send` allows.
+        // A message that a full queue refuses is lost, as the contract of `Send` allows.
         let sent = wire::submit(&mut from.link, priority, code, &self.scratch);
         self.totals.messages += u64::from(sent.is_ok());
         if let (Err(_), Some(record)) = (&sent, &mut self.record) {
@@ -257,7 +257,7 @@ impl Simulation {
         state.pipes[end].bytes += bytes.len();
         self.verify("critical_first", verdict);
         self.send_segment(conn, end, Segment::Bytes(bytes));
-        // What was sent may have shortened the pause before the next keep-alive.
+        // Sending may have shortened the pause before the next keep-alive.
         self.arm_link(conn, end);
         Some(has_more)
     }
@@ -318,7 +318,7 @@ impl Simulation {
         self.arm_link(conn, end)
     }
 
-    /// Closes an end and notifies both sides. `is_lost` means that its own process did not ask.
+    /// Closes an end and notifies both sides. `is_lost` if its own process did not close it.
     pub(super) fn close_end(&mut self, conn: usize, end: usize, is_lost: bool) {
         self.send_segment(conn, end, Segment::Close);
         let Some(state) = self.conns[conn].as_mut() else {
@@ -358,7 +358,8 @@ impl Simulation {
         self.say_goodbye(conn, end)
     }
 
-    /// Closes the connections of a process that stops. Its peers learn what it has not taken.
+    /// Closes the connections of a process that stops. Its peers learn which sends it has not
+    /// accepted.
     pub(super) fn say_last_goodbyes(&mut self, host: usize) -> Option<()> {
         let process = self.hosts[host].process.as_mut()?;
         process.sessions.stop();

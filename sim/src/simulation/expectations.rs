@@ -77,7 +77,7 @@ impl Simulation {
             let expected = tracker.expectation.to_string();
             tracker.verdict.unwrap_or_else(|| ExpectationResult {
                 expected,
-                found: "the run ended before".to_string(),
+                found: "the run ended too early".to_string(),
                 met: false,
                 at_ns: self.now,
             })
@@ -153,12 +153,12 @@ impl Simulation {
             Claim::NewLeader => self.check_leader(|it| it.is_some() && it != tracker.leader),
             Claim::SameLeader => {
                 let Some(leader) = tracker.leader else {
-                    return Err("nobody led before".to_string());
+                    return Err("there was no leader before".to_string());
                 };
                 let elections = self.history.elections.iter();
                 let mut others = elections.filter(|(at, who)| *at > since && *who != leader);
                 if let Some((at, other)) = others.next() {
-                    return Err(format!("{other} came to lead at {}", format_ms(*at)));
+                    return Err(format!("{other} became leader at {}", format_ms(*at)));
                 }
                 let is_last = now >= tracker.expectation.deadline().ns();
                 self.check_leader(|it| it == Some(leader) || !is_last)
@@ -204,7 +204,7 @@ impl Simulation {
         let leading = self.quorum_leader();
         let found = match leading {
             Some((leader, term)) => format!("{leader} leads term {term}"),
-            None => "nobody leads with a majority behind it".to_string(),
+            None => "no leader has a majority".to_string(),
         };
         evaluation(holds(leading.map(|(leader, _)| leader)), found)
     }
@@ -233,7 +233,7 @@ impl Simulation {
         let holds = results.iter().all(fits);
         let words: Vec<String> = results.into_iter().map(describe).collect();
         match words.is_empty() {
-            true => Err("nothing was asked".to_string()),
+            true => Err("no command was issued".to_string()),
             false => evaluation(holds, words.join(", ")),
         }
     }
@@ -321,10 +321,10 @@ impl Simulation {
             let alive: BTreeSet<Peer> = alive.map(|member| member.peer()).collect();
             if let Some(differs) = alive.symmetric_difference(&truth).next() {
                 let holds = match alive.contains(differs) {
-                    true => "holds",
-                    false => "does not hold",
+                    true => "sees",
+                    false => "does not see",
                 };
-                return Err(format!("{} {holds} {differs} alive", view.me()));
+                return Err(format!("{} {holds} {differs} as alive", view.me()));
             }
         }
         Ok(format!("{} nodes", truth.len()))

@@ -147,7 +147,7 @@ impl Simulation {
 
     /// The running hosts among these, which must make progress if they form a quorum. Nodes that
     /// are rebuilding their log do not count, unless a leader has promoted them too early: they are
-    /// no initial voters, never lost a disk, and vote all the same.
+    /// voters although they are not initial voters and never lost a disk.
     fn core_of(&self, hosts: impl Iterator<Item = usize>) -> LivenessCore {
         let hosts = hosts.map(|host| &self.hosts[host]);
         let (rebuilding, ready): (Vec<_>, Vec<_>) = hosts

@@ -203,7 +203,8 @@ fn updates_in(action: &Action) -> &[Update] {
     &[]
 }
 
-/// For how long the most outdated copy has lacked a write. A copy of an ended process always has.
+/// For how long the most outdated copy has lacked a write. A copy of an ended process's state
+/// counts as infinitely old.
 fn oldest_gap(now: u64, hosts: &[Host], writes: &state_is_owned::Checker) -> Option<u64> {
     let up = || hosts.iter().filter_map(Host::view);
     let gaps = up().map(|holder| {

@@ -39,7 +39,7 @@ pub(super) struct Process {
     pub(super) is_leaving: bool,
     /// Set if the process exits on its own rather than crashing.
     pub(super) stop_reason: Option<&'static str>,
-    /// Its node has halted, so nothing more leaves, not even a goodbye.
+    /// Its node has halted, so it sends nothing more, not even a goodbye.
     pub(super) has_halted: bool,
     /// The time of the queued wake-up for the node's deadline, or `NEVER`.
     pub(super) armed: u64,
@@ -231,7 +231,7 @@ impl Host {
 pub(super) fn host(plan: &Plan, seed: &Seed, node: u64) -> Host {
     let config = match scenario::config(plan, node, 0) {
         Ok(config) => config,
-        Err(error) => panic!("a plan's configuration was checked when it was read: {error}"),
+        Err(error) => panic!("a plan that was validated has an invalid configuration: {error}"),
     };
     Host {
         id: NodeId(node),

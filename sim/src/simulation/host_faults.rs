@@ -162,7 +162,7 @@ impl Simulation {
         self.verify("disk", Err(what));
     }
 
-    /// Tells the node that its disk is stalled, again and again while this sync is in progress.
+    /// Tells the node that its disk is stalled, repeatedly while this sync is in progress.
     pub(super) fn on_stalled(&mut self, index: usize, sync: u64) {
         /// As the runtime's WAL writer does.
         const AGAIN_NS: u64 = 2_000_000_000;

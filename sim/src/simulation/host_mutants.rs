@@ -81,7 +81,7 @@ pub(crate) fn step(
 /// What a faulty host does.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HostFault {
-    /// Starts the node with another configuration than the one that the checkers hold it to.
+    /// Starts the node with another configuration than the one that the checkers assume.
     Misconfigures(fn(&mut Config)),
     /// Alters the snapshot that the node starts from.
     AltersSnapshot(fn(&mut Contents)),
@@ -188,7 +188,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     // Durability.
     (
         "speaks-before-boot",
-        "A process sends messages before its start is durable.",
+        "A process sends messages before its boot number is durable.",
         HostFault::SyncsEarly(|view, _| !view.is_started()),
     ),
     (
@@ -198,7 +198,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "vote-before-durable",
-        "A granted vote leaves before it is durable.",
+        "A granted vote is sent before it is durable.",
         HostFault::SyncsEarly(|view, record| {
             vote_of(record).is_some_and(|(_, to)| to != view.me().node)
         }),
@@ -214,7 +214,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "lead-before-vote-durable",
-        "A candidate asks, and counts its own vote, before that is durable.",
+        "A candidate requests votes and counts its own before that vote is durable.",
         HostFault::SyncsEarly(|view, _| role(view) == Role::Candidate),
     ),
     (
@@ -307,7 +307,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "elected-by-new-voters-alone",
-        "During a change of the voters the new ones alone elect.",
+        "In a joint configuration, a majority of the new voters alone elects a leader.",
         HostFault::AnswersForPeer(|view, to, message| {
             let (term, granted) = (view.raft().soft_state().term, true);
             let is_old = !view.raft().voters().now().contains(&to);
@@ -383,7 +383,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     // Replication, snapshots and reads.
     (
         "commit-without-majority",
-        "A leader commits what no majority holds.",
+        "A leader commits entries that no majority holds.",
         HostFault::AnswersForPeer(|_, _, message| {
             let Raft(raft::Message::Append(append)) = message else {
                 return None;
@@ -414,7 +414,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "commit-beyond-match",
-        "A follower commits what the leader has not shown to be equal.",
+        "A follower commits entries that are not known to match the leader's log.",
         HostFault::AltersReceived(|view, message| {
             if let Raft(raft::Message::Append(append)) = message
                 && append.entries.is_empty()
@@ -442,7 +442,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "truncates-on-duplicate",
-        "A follower cuts the log on its disk at an entry that does not conflict.",
+        "A follower truncates the log on its disk at an entry that does not conflict.",
         HostFault::AltersWritten(|view, record| {
             if let raft::Record::Append { entries } = record
                 && let Some(held) = view.raft().entry(LogIndex(entries[0].index.0 - 1))
@@ -454,7 +454,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "backlog-unbounded",
-        "A leader takes more uncommitted proposals than configured.",
+        "A leader accepts more uncommitted proposals than configured.",
         HostFault::Misconfigures(|config| {
             config.raft.uncommitted_max = 4096;
             config.raft.uncommitted_bytes_max = 1 << 30;
@@ -486,7 +486,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             let mut kept = whole
                 .items()
                 .filter(|it| !matches!(it, SnapshotItem::Client(..)));
-            assert!(kept.all(|it| state.add(it)), "a part of a state is a state");
+            assert!(kept.all(|it| state.add(it)), "a subset of a state is valid");
         }),
     ),
     (
@@ -570,7 +570,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "forwards-reads-early",
-        "A node asks the leader about reads before the level that brings this is in force.",
+        "A node forwards reads to the leader before the feature level allows it.",
         HostFault::AltersActions(|view, actions| {
             let (leader, why) = (view.raft().soft_state().leader, raft::Unconfirmed::Level);
             let early = Err(Refusal::NotConfirmed { leader, why });
@@ -712,7 +712,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "relay-never-answers",
-        "A relay neither asks nor answers.",
+        "A relay neither pings the target nor answers the requester.",
         HostFault::AltersReceived(|_, message| {
             if let Membership(membership::Message::PingReq(request)) = message {
                 let updates = mem::take(&mut request.updates);
@@ -758,7 +758,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "exchange-omits-dead",
-        "A full sync leaves the dead out.",
+        "A full sync omits dead members.",
         HostFault::AltersSent(|_, message| {
             if let Membership(membership::Message::JoinReply(reply)) = message {
                 reply.updates.retain(|it| it.state.is_live());
@@ -767,7 +767,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "rejoin-reaches-nobody",
-        "Nobody dials missing seeds and dead members.",
+        "No node redials missing seeds and dead members.",
         HostFault::Misconfigures(|config| {
             config.membership.rejoin_interval = FOREVER;
             config.membership.rejoin_interval_max = FOREVER;
@@ -916,14 +916,14 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     // Transactions and sessions.
     (
         "commits-before-the-log",
-        "A coordinator tells its participants to commit before the log has.",
+        "A coordinator tells its participants to commit before the decision is in the log.",
         HostFault::Decides(|command| {
             matches!(command, TransactionCommand::Commit { .. }).then(|| vec![Decision::Committed])
         }),
     ),
     (
         "guesses-when-in-doubt",
-        "A participant that receives no decision takes the transaction for aborted.",
+        "A participant that receives no decision assumes that the transaction aborted.",
         HostFault::Decides(|command| {
             let TransactionCommand::Resolve { numbers, .. } = command else {
                 return None;
@@ -964,7 +964,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
     ),
     (
         "saves-for-former-holder",
-        "A session takes what a former holder saves.",
+        "A session accepts a save from a former holder.",
         // An owner refuses the holder that was replaced last, so another one resumes in between.
         HostFault::AltersDeliveredBatch(|all| {
             if let Some(sessions::Message::Ask { since, ask, .. }) =

@@ -159,7 +159,7 @@ impl Simulation {
             state.applied().max(log.applied()) >= at && state.reply(at).is_none()
         });
         if is_forgotten {
-            let what = format!("{} has no reply to the command of {at}", host.id);
+            let what = format!("{} has no reply to the command at {at}", host.id);
             self.verify("applied_once", Err(what));
         }
     }

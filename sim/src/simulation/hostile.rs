@@ -39,7 +39,7 @@ use crate::scenario;
 const PAUSE_NS: u64 = 10_000_000;
 /// The share of the node's messages that are replaced with forged ones, in thousandths.
 const ALTERED_PERMILLE: u16 = 200;
-/// The first id of the nonexistent nodes that hostile peers invent, and how many of them they go on
+/// The first id of the nonexistent nodes that hostile peers invent, and how many of them they keep
 /// lying about.
 const INVENTED: u64 = 5_000;
 const INVENTED_MAX: u64 = 20;

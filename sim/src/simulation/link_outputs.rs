@@ -34,7 +34,7 @@ pub(crate) enum NodeInput {
     Message(Message),
     Unreadable(String),
     Closed(Box<CloseReason>),
-    /// A frame that no simulated host sends.
+    /// A service frame that cannot be decoded. No simulated host sends one.
     Unexpected,
 }
 
@@ -273,13 +273,13 @@ impl Simulation {
                 if *reason == CloseReason::Idle {
                     self.marks.hit(Mark::HalfOpenClosed);
                 } else if let CloseReason::Fault(fault) = *reason {
-                    let what = format!("a connection accuses an honest end of {fault:?}");
+                    let what = format!("a connection reports {fault:?} against an honest peer");
                     self.verify("link_delivers", Err(what));
                 }
                 self.close_end(conn, end, true);
             }
             NodeInput::Unexpected => {
-                self.verify("wire", Err("a host's frame that nobody sent".to_string()));
+                self.verify("wire", Err("a service frame cannot be decoded".to_string()));
             }
         }
     }

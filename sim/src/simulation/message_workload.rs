@@ -125,7 +125,7 @@ struct QueuedSend {
     sender: usize,
 }
 
-/// Who waits for the end of a send.
+/// The party that waits for the outcome of a send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Waiter {
     /// The sender of a message, a reply or a stream.
@@ -670,7 +670,7 @@ impl EndpointContext<'_> {
             let before = self.traffic.session.waiting_bytes(class);
             match self.traffic.session.write_stream(self.local, stream, piece) {
                 Ok(taken) => outgoing.written += taken,
-                // The outcome of a stream that is over is on its way to `ended`.
+                // The stream may have ended; `ended` then gets its outcome.
                 Err(_) => return true,
             }
             self.check_room(class, before, false);
@@ -705,7 +705,7 @@ impl EndpointContext<'_> {
     fn on_session_lost(&mut self) {
         let endpoint = &mut *self.endpoint;
         endpoint.incoming.clear();
-        // Requests of the session that is over get no reply in the next one.
+        // Requests of the lost session get no reply in the next one.
         let lost = mem::take(&mut endpoint.replies);
         let unread = endpoint.inboxes.iter_mut().flat_map(|it| &mut it.items);
         unread.for_each(|(_, request)| *request = None);

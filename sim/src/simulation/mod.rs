@@ -159,7 +159,7 @@ pub(crate) struct Simulation {
     next_to_check: usize,
     /// The host that sends background traffic next.
     next_sender: usize,
-    /// The fields from here to `scratch` are buffers that each step uses again.
+    /// The fields from here to `scratch` are buffers that each step reuses.
     actions: Vec<Action>,
     link_outputs: LinkOutputs,
     /// The connection ends with messages that were submitted in this step.

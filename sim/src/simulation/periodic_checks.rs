@@ -26,7 +26,8 @@ use crate::span::Span;
 const MEMBERS_PER_CHECK: usize = 1_000;
 /// This long after the heal, every node must have all acknowledged writes.
 const SETTLED: Span = Span::from_ms(25_000);
-/// A rolling restart may go on after the heal. The member lists have this long to follow each turn.
+/// A rolling restart may continue after the heal. The member lists have this long to follow each
+/// turn.
 const RESTART_KNOWN: Span = Span::from_ms(10_000);
 /// The interval between periodic checks.
 pub(super) const CHECK_INTERVAL_NS: u64 = 100_000_000;
@@ -210,7 +211,7 @@ impl Simulation {
         }
     }
 
-    /// What placement has left to do, if a quorum of honest nodes runs and all follow the log.
+    /// The unfinished placement work, if a quorum of honest nodes runs and all follow the log.
     fn placement_work(&mut self) -> Option<placement_settles::Work> {
         let leader = self.hosts[self.leader()?].view()?;
         let running: Vec<_> = self.hosts.iter().filter_map(Host::view).collect();
@@ -267,7 +268,7 @@ impl Simulation {
     /// is left and the cluster had time to heal, every node must have all of them.
     fn check_acknowledged(&mut self) {
         let heal = self.plan.heal;
-        // With long election timeouts there may be no leader to catch up with before.
+        // With long election timeouts there may be no leader until the progress bound ends.
         let wait = SETTLED.ns().max(self.checkers.progress.bound_ns());
         let settled = self.checkers.progress.core.has_quorum()
             && heal.is_some_and(|heal| heal.ns().saturating_add(wait) <= self.plan.end.ns());

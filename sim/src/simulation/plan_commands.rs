@@ -1,4 +1,4 @@
-//! The commands that a plan gives to nodes, and what they answer.
+//! The commands that a plan gives to nodes, and their results.
 
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ impl Simulation {
         for process in self.hosts.iter_mut().filter_map(|it| it.process.as_mut()) {
             let view = process.node.view();
             let known = view.control().state().role(role).unwrap_or_default();
-            // The holder may not have applied its grant yet, nor a former one the end of its own.
+            // The holder may not have applied its grant yet, nor a former holder its release.
             process.released = if holder == Some(view.me()) {
                 epoch
             } else {
@@ -248,7 +248,7 @@ impl Simulation {
     /// admitted since.
     pub(super) fn on_removed(&mut self, index: usize, at: LogIndex) {
         let is_undone = (self.checkers.leavers_hand_over).is_undone(self.hosts[index].id, at);
-        // A hostile peer may only claim it.
+        // A hostile peer may have forged the rejection.
         if !self.had_hostile_peer && !is_undone {
             verify!(self: leavers_hand_over.rejected(self.hosts[index].id));
             self.hosts[index].condition = Condition::Gone;

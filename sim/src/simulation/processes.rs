@@ -47,7 +47,7 @@ impl Simulation {
             Err(corrupt) => return self.on_corrupt(index, corrupt),
         };
         if host.disk.is_damaged() {
-            let what = "a flipped bit was not noticed".to_string();
+            let what = "recovery did not detect a flipped bit".to_string();
             return self.verify("disk", Err(what));
         }
         let recovered = match host.disk.take_replaced() {
@@ -76,13 +76,13 @@ impl Simulation {
         let (soft_state, voters) = (raft.soft_state(), raft.voters().clone());
         let commit = raft.commit();
         let boot = host.boot;
-        // A host whose log is new must not go on from a state of the old one.
+        // A host whose log is new must not keep a state that was built from the old log.
         host.kept_state.take_if(|_| start.last == Lsn(0));
         let mut host_state = self.state_factory.state();
         if let Some(kept) = &host.kept_state
             && let Err(error) = host_state.restore(kept)
         {
-            panic!("what this program has written itself: {error}");
+            panic!("cannot restore a state that this simulator saved: {error}");
         }
         host.process = Some(Process {
             node,

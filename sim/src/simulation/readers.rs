@@ -32,11 +32,11 @@ const OPEN_MAX: usize = 32;
 /// An unanswered read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Asked {
-    /// Which reader asks.
+    /// The index of the reader.
     reader: usize,
-    /// In which of its turns.
+    /// The reader's turn in which the read began.
     turn: u64,
-    /// The register of which client.
+    /// The index of the client whose register is read.
     register: usize,
     /// The lowest value that it may return.
     least: u64,
@@ -146,7 +146,7 @@ impl Simulation {
             }
             Err(Refusal::Left | Refusal::Pending) => None,
             Ok(_) | Err(_) => {
-                let what = format!("{} gave a read {answer:?}", self.hosts[host].id);
+                let what = format!("{} answered a read with {answer:?}", self.hosts[host].id);
                 self.verify("reads_are_linearizable", Err(what));
                 None
             }
@@ -183,7 +183,7 @@ impl Simulation {
         let model = &self.checkers.no_stale_epoch_write;
         let at = model.written_at(ClientId(of as u64 + 1), RequestId(value));
         if value > 0 && at.is_none() {
-            let what = format!("a read of register {of} gives write {value}, which the log lacks");
+            let what = format!("a read of register {of} returns write {value}, not in the log");
             self.verify("reads_are_linearizable", Err(what));
         }
     }

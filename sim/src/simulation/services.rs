@@ -53,7 +53,7 @@ pub(crate) enum Message {
 }
 
 impl Message {
-    /// Whether it answers a question about a session.
+    /// Whether it answers a request about a session.
     pub(super) fn is_answer(&self) -> bool {
         matches!(self, Message::Session(sessions::Message::Answer { .. }))
     }
@@ -66,7 +66,7 @@ enum Input {
     Sessions(sessions::Input),
 }
 
-/// What a participant asks of its host.
+/// The work that a participant requests from its host.
 #[derive(Debug)]
 enum Work {
     Prepare(Vec<Payload>),
@@ -368,7 +368,8 @@ impl Simulation {
         self.arm_services(index)
     }
 
-    /// A host usually works at once. Now and then messages and crashes come in between.
+    /// A host usually works at once. Occasionally it is slow, so messages and crashes can
+    /// intervene.
     fn begin_work(&mut self, index: usize, transaction: TransactionId, work: Work) {
         if !self.services.random.chance(100) {
             return self.do_work(index, transaction, work);
@@ -751,7 +752,7 @@ impl Simulation {
         if let Some(client) = self.client_of(ticket)
             && !self.services.clients[client].answers.contains(answer)
         {
-            let what = format!("client {client} gets {answer:?}, which no owner has answered");
+            let what = format!("client {client} gets {answer:?}, which no owner has sent");
             self.verify("sessions_go_on", Err(what));
         }
     }
@@ -877,7 +878,7 @@ impl Simulation {
                 self.on_session_reply(client, sequence, reply);
             }
             turn @ (Turn::Forgotten | Turn::Early { .. }) => {
-                let what = format!("client {client} hears {turn:?} for request {sequence}");
+                let what = format!("client {client} gets {turn:?} for request {sequence}");
                 self.verify("sessions_go_on", Err(what));
             }
         }
@@ -904,7 +905,7 @@ impl Simulation {
                 verify!(self: sessions_go_on.resumed(client, record.holder, record.sequence));
                 let is_saved = *record.state == record.sequence.to_le_bytes();
                 if !is_saved && record.sequence > 0 && !self.had_hostile_peer {
-                    let what = format!("client {client} finds the state of another request");
+                    let what = format!("client {client} resumes with the state of another request");
                     self.verify("sessions_go_on", Err(what));
                 }
                 if let Some(at) = &mut self.services.clients[client].at {

@@ -40,7 +40,7 @@ pub(super) struct Sessions {
 #[derive(Default)]
 struct SessionSlot {
     traffic: Option<Box<Traffic<Waiter>>>,
-    /// The session is not due before this time. Spares a look at each idle one.
+    /// The session is not due before this time. This avoids polling each idle session.
     idle_until: Time,
 }
 
@@ -73,7 +73,7 @@ impl Sessions {
         all.for_each(|traffic| traffic.session.stop());
     }
 
-    /// The sessions whose deadline has come, each with the host at its other end.
+    /// The sessions whose deadline has passed, each with the host at its other end.
     fn due(&mut self, now: Time) -> impl Iterator<Item = (usize, &mut Traffic<Waiter>)> {
         let all = self.by_host.iter_mut().enumerate();
         all.filter_map(move |(host, slot)| {
@@ -98,7 +98,7 @@ impl Simulation {
         }
     }
 
-    /// Tells the session that a connection ends. `is_lost` means that its process did not ask.
+    /// Tells the session that a connection ends. `is_lost` if its process did not close it.
     pub(super) fn release(&mut self, conn: usize, end: usize, is_lost: bool) -> Option<()> {
         let state = self.conns[conn].as_mut()?;
         let ((host, peer), own) = (state.hosts(end), &mut state.ends[end]);
@@ -149,7 +149,7 @@ impl Simulation {
             }
         }
         if !is_idle {
-            let what = "a session is due again at once".to_string();
+            let what = "a session's deadline is still due after its tick".to_string();
             self.verify("sends_end", Err(what));
         }
         for (host, peer, output) in outputs {

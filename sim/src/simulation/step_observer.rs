@@ -93,7 +93,7 @@ impl Simulation {
                 probe,
                 target,
             } => {
-                // Without nacks, a relay says nothing about a silent target, but it must ask.
+                // Without nacks, a relay reports nothing about a silent target, but must ping it.
                 let has_nacks = self.hosts[index].config.membership.lifeguard.nacks;
                 if has_nacks || self.omits_ping(index, target, actions) {
                     self.checkers.relay_answers.asked(id, from, probe, self.now);
@@ -348,7 +348,7 @@ impl Simulation {
         Some(())
     }
 
-    /// Shows the checkers a vote whose reply has left, or whose record is durable.
+    /// Shows the checkers a vote whose reply was sent, or whose record is durable.
     pub(super) fn observe_visible_vote(&mut self, voter: NodeId, term: Term, to: NodeId) {
         self.checkers.elected_by_majority.voted(voter, term, to);
         verify!(self: one_vote_per_term.voted(voter, term, to));

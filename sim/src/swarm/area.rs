@@ -74,7 +74,7 @@ const TRANSPORT: &[Kind] = &[
     Kind::CrashSilently,
     Kind::Move,
 ];
-/// Whatever a log must survive.
+/// Crashes and disk faults that a log must survive.
 const DISK: &[Kind] = &[
     Kind::CrashAtPersist,
     Kind::CrashAtVote,
@@ -98,7 +98,7 @@ words! {
         Failover = "failover",
         /// Connections: bad networks, cuts, pauses, busy clients.
         Transport = "transport",
-        /// What is durable: crashes around every record and sync.
+        /// Durability: crashes around every record and sync.
         Disk = "disk",
         /// Security: members without a vote, removed nodes, copied keys and clients that lie.
         Hostile = "hostile",

@@ -48,19 +48,19 @@ pub(super) enum Kind {
     HalfOpen,
     /// Connections break at both ends.
     Reset,
-    /// What is under way is held, then arrives at once.
+    /// Data in flight is held, then delivered in one burst.
     Stall,
-    /// A process ends, and comes back.
+    /// A process crashes and restarts.
     Crash,
-    /// ... after it wrote some records.
+    /// A process crashes after it wrote some records.
     CrashAtPersist,
-    /// ... in the middle of a vote.
+    /// A process crashes in the middle of a vote.
     CrashAtVote,
-    /// ... between a sync and what waited for it.
+    /// A process crashes between a sync and the messages that waited for it.
     CrashAtSync,
     /// A machine vanishes, and its peers get no notice.
     CrashSilently,
-    /// A process comes back at another address.
+    /// A process restarts at another address.
     Move,
     /// A process is paused.
     Pause,
@@ -74,15 +74,15 @@ pub(super) enum Kind {
     SlowDisk,
     /// A disk completes no sync for a while.
     StallDisk,
-    /// A disk fails for good.
+    /// A disk fails permanently.
     FailDisk,
     /// A bit of a log flips, and its process starts anew.
     FlipBit,
     /// A disk is lost, or a bit of a log flips, and its node is rebuilt from its peers.
     Rebuild,
-    /// A node joins that was not there.
+    /// A new node joins.
     Join,
-    /// A node leaves, and perhaps comes back.
+    /// A node leaves, and perhaps rejoins.
     Leave,
     /// The leader is asked to hand over.
     Transfer,
@@ -342,7 +342,7 @@ impl<'a> Chaos<'a> {
     }
 
     fn slow_cpu(&mut self, at: u64) {
-        // Sometimes too slow for what it has to do.
+        // Sometimes too slow to keep up with its events.
         let step = Span::from_us(self.random.within(50..=20_000));
         let (who, lasts) = (self.who(), self.random.within(300..=5_000));
         self.add_for(at, Fault::SlowCpu(who, step), lasts);
@@ -434,7 +434,7 @@ impl<'a> Chaos<'a> {
             if self.random.chance(600) && back < self.faults_end_ms {
                 self.add(back, Fault::Join(who));
             } else if self.present.len() > 1 {
-                // The others can decide without it, as long as nobody else is lost.
+                // A quorum remains without this node, as long as no other node is lost.
                 self.present.retain(|it| *it != node);
                 self.lost.push(node);
                 self.losses_left = 0;
@@ -443,7 +443,7 @@ impl<'a> Chaos<'a> {
         }
     }
 
-    /// A role, and perhaps a guess under which epoch it is held.
+    /// Picks a role, and sometimes a guess at its epoch.
     fn placement(&mut self) -> (String, Option<u64>) {
         let role = pick(&["archive", PRIMARY, EXCLUSIVE], self.random).to_string();
         let guess = self.random.within(1..=EPOCHS);
@@ -473,7 +473,7 @@ impl<'a> Chaos<'a> {
         }
     }
 
-    /// The leader now and then, else any node.
+    /// Picks the leader sometimes, otherwise any node.
     fn who(&mut self) -> Who {
         match self.random.below(4) {
             0 => Who::LEADER,
@@ -489,7 +489,7 @@ impl<'a> Chaos<'a> {
         pick(&self.present, self.random)
     }
 
-    /// A node that is lost for good, if one more may be.
+    /// Picks a node to lose permanently, if the plan can afford to lose another.
     fn lose(&mut self) -> Option<Who> {
         self.losses_left = self.losses_left.checked_sub(1)?;
         let node = self.number();
@@ -507,12 +507,12 @@ impl<'a> Chaos<'a> {
     }
 }
 
-/// A process ends, and does not come back by itself.
+/// A crash without a restart.
 fn crash_for_good(who: Who) -> Fault {
     Fault::Crash(who, Crash::default())
 }
 
-/// A crashed process starts again, from what its disk has kept.
+/// A restart of a crashed process from its disk.
 fn restart(who: Who) -> Fault {
     Fault::Restart(Some(who), RestartOptions::default())
 }

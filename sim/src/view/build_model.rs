@@ -189,7 +189,12 @@ impl ModelBuilder {
             Err(why @ Refused::OtherVersion { .. }) => ("conflict", format!("refused: {why}")),
             Ok(_) | Err(_) => return,
         };
-        self.mark(this.at_ns, 0, kind, format!("{name} {result}, says {node}"));
+        self.mark(
+            this.at_ns,
+            0,
+            kind,
+            format!("{name} {result}, reported by {node}"),
+        );
     }
 
     fn on_condition(&mut self, change: &ConditionChange, boots: &ReplayedNodes<'_>) {
@@ -198,7 +203,7 @@ impl ModelBuilder {
         };
         let before = self.conditions.insert(change.node, change.condition);
         if change.condition.is_paused && !before.unwrap_or_default().is_paused {
-            let text = "process stands still".to_string();
+            let text = "process is paused".to_string();
             self.mark(change.at_ns, lane, "pause", text);
         }
         self.record_state(change.at_ns, change.node, boots);
@@ -252,7 +257,7 @@ impl ModelBuilder {
     }
 }
 
-/// Fills in what a running node knows.
+/// Copies the state of a running node into `state`.
 fn read_node(boot: &ReplayedNode, state: &mut State) {
     let view = boot.node.view();
     let (raft, soft_state) = (view.raft(), view.raft().soft_state());
@@ -435,7 +440,7 @@ mod tests {
         let events = build_model(&crate::engine::des::record(&plan).1).events;
         let answers: Vec<_> = events
             .iter()
-            .filter(|it| it.text.contains("says"))
+            .filter(|it| it.text.contains("reported by"))
             .collect();
         let kinds: Vec<_> = answers.iter().map(|it| it.kind).collect();
         assert_eq!(kinds, ["acked", "conflict"]);

@@ -23,7 +23,7 @@ const BEFORE_VIOLATION_US: u64 = 2_000_000;
 const AFTER_VIOLATION_US: u64 = 150_000;
 
 const TEMPLATE: &str = include_str!("page/page.html");
-/// Colours and helpers that the page of a running node has as well.
+/// Colours and helpers shared with the page that a running node serves.
 const PALETTE: &str = include_str!("page/palette.css");
 const DRAWING: &str = include_str!("page/drawing.js");
 const STYLE: &str = include_str!("page/style.css");
@@ -151,7 +151,7 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
     }
 }
 
-/// The window the page opens with: what was asked for, or the time before the violation, or all.
+/// The initial window: the requested one, else the time around the violation, else the whole run.
 fn initial_window(caption: &Caption, view_model: &ViewModel, window: Window) -> (u64, u64) {
     let end = view_model.end.max(1);
     let violation_at = caption.violation.as_ref().map(|v| v.at_ns / 1_000);

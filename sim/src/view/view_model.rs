@@ -166,7 +166,7 @@ pub struct Sent {
 pub struct ViewModel {
     /// The nodes in ascending order, a lane for each.
     pub nodes: Vec<NodeId>,
-    /// Those of them that vote.
+    /// The voters among them.
     pub voters: BTreeSet<NodeId>,
     /// One lane for each of `nodes`, in the same order.
     pub lanes: Vec<Lane>,

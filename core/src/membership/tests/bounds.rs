@@ -94,7 +94,7 @@ fn more_members_than_the_maximum_are_a_fault() {
         faults += usize::from(fault(&out) == Some(PeerFault::TooManyMembers));
     }
     assert_eq!((machine.members().count(), faults), (MEMBERS_MAX, 3));
-    // Whether the others exist or not: a node that speaks for itself is let in.
+    // Whether the others exist or not: a node that sends its own entry is admitted.
     let joining_node = update(8, 1, State::Alive);
     let out = step(
         &mut machine,
@@ -343,7 +343,7 @@ fn repeated_report_of_a_death_in_a_later_boot_is_answered_once_per_probe_timeout
     assert_eq!([1, 2, 3, 501, 502].map(&mut answers), [1, 0, 0, 1, 0]);
 }
 
-/// Whatever peers say in whatever order: no panic, facts that alternate, and nothing left undone.
+/// For any messages in any order: no panic, member events alternate, and no timer stays due.
 #[test]
 fn any_input_is_accepted() {
     for seed in 0..40 {
@@ -369,7 +369,7 @@ fn any_input_is_accepted() {
                 assert_eq!(
                     observed.get(&key).copied(),
                     expected,
-                    "the facts tell the table"
+                    "the member events match the table"
                 );
             }
         }

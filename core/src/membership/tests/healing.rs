@@ -125,7 +125,7 @@ fn single_survivor_rejoins_with_every_node_that_returns() {
     assert!((2..=4).all(|n| net.state(1, n) == Some(State::Dead)));
     assert!(
         net.nodes[&NodeId(1)].deadline().is_some(),
-        "it goes on trying"
+        "it keeps dialling"
     );
     let before = net.dials.len();
     net.run(SECOND * 80);
@@ -159,7 +159,7 @@ fn late_or_isolated_seed_is_found() {
     net.start(1, 1, &[]);
     net.run(SECOND * 3 / 2);
     net.assert_all_alive(2);
-    // The seed leaves for good manners, and its next boot has no seeds of its own.
+    // The seed leaves gracefully, and its next boot has no seeds of its own.
     net.step(NodeId(1), Input::Leave);
     net.run(SECOND * 5);
     net.crash(1);
@@ -219,8 +219,8 @@ fn random_faults_end_in_one_cluster() {
     }
 }
 
-/// All but the first find the first: members that left are not dialled, so boots that know nobody
-/// need a common seed.
+/// Node 1 is the seed of all others: members that left are not dialled, so boots that know no
+/// members need a common seed.
 fn seed_of(node: u64) -> u64 {
     if node == 1 { 2 } else { 1 }
 }
@@ -391,7 +391,7 @@ fn seed_is_dialled_until_every_source_has_taken_it_back() {
     }
 }
 
-/// Node 3 tells the nodes `to` these states of node 2, one after the other.
+/// Node 3 sends the nodes `to` these states of node 2, one after the other.
 fn lie(net: &mut Net, to: &[u64], lies: &[(Incarnation, State)]) {
     for &(incarnation, state) in lies {
         for node in to {

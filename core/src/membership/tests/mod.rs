@@ -74,7 +74,7 @@ fn update(node: u64, boot: u64, state: State) -> Update {
     }
 }
 
-/// What it takes for an accusation to be believed.
+/// Evidence that is enough for an accusation to be accepted.
 fn two_confirmations() -> Evidence {
     Evidence {
         accuser: NodeId(3),
@@ -124,7 +124,7 @@ fn member_events(out: &[Output]) -> Vec<MemberEvent> {
 }
 
 /// A started machine 1 that has been in contact with the given nodes, all in their first boot, and
-/// has nothing to tell.
+/// has no updates queued.
 pub(super) fn knowing(others: &[u64]) -> Membership {
     let mut machine = machine(1, 1);
     step(&mut machine, Time(0), Input::Started);
@@ -192,7 +192,7 @@ fn play(machine: &mut Membership, until: Time) -> Vec<(Time, u64, Message)> {
     all
 }
 
-/// What an observer was last told of a node: the boot it believes live, and whether that is
+/// The last events of an observer about a node: the boot it believes live, and whether that is
 /// suspected.
 type Observed = BTreeMap<(NodeId, NodeId), (u64, bool)>;
 
@@ -341,9 +341,9 @@ impl Net {
             Output::Joined(_) | Output::LeaveDone => self.answers.push((self.now, node, output)),
             Output::View(view) => self.views.push((self.now, node, view)),
             Output::Incompatible { node, incompatible } => {
-                panic!("no level is told: {node}, {incompatible}")
+                panic!("no level was set: {node}, {incompatible}")
             }
-            Output::Rejected { by, .. } => panic!("{by} rejects nobody"),
+            Output::Rejected { by, .. } => panic!("unexpected rejection by {by}"),
             Output::RoundTrip { .. } => {}
             Output::Note(note) => self.notes.push((node, note)),
         }
@@ -418,7 +418,7 @@ impl Net {
         }
     }
 
-    /// When and what `observer` was told about `node` since `since`.
+    /// The events of `observer` about `node` since `since`, with their times.
     fn about(&self, observer: u64, node: u64, since: Time) -> Vec<(Time, MemberEvent)> {
         let mine = self.member_events.iter().filter(|(at, who, event)| {
             *at >= since && *who == NodeId(observer) && event.peer().node == NodeId(node)
@@ -427,8 +427,8 @@ impl Net {
     }
 }
 
-/// Facts alternate: nothing but `Joined` about a node that is not live, nothing about another boot
-/// than the live one.
+/// Member events alternate: nothing but `Joined` about a node that is not live, nothing about
+/// another boot than the live one.
 fn check(observed: &mut Observed, observer: NodeId, event: &MemberEvent) {
     let peer = event.peer();
     let key = (observer, peer.node);

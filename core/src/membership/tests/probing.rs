@@ -209,7 +209,7 @@ fn ack_reveals_updates_that_gossip_missed() {
     let (asked, held) = answered(Incarnation::of_boot(2));
     assert!(
         matches!(asked[..], [(2, Message::Join(_))]),
-        "a boot nobody told us of"
+        "an unknown boot"
     );
     assert_eq!(held, Some(known));
     let (observed, held) = answered(Incarnation::of_boot(0));
@@ -234,7 +234,7 @@ fn node_left_alone_in_bad_health_soon_suspects_everybody() {
     }
 }
 
-/// Node 3 is where node 1 cannot see it: only what the relays answer decides.
+/// Node 1 cannot reach node 3, so the answers of the relays decide.
 #[test]
 fn refused_member_is_dead_when_no_relay_reaches_it_either() {
     let refused = Input::Refused { node: NodeId(3) };

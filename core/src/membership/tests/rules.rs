@@ -46,7 +46,7 @@ fn join_without_other_seeds_is_answered_at_once() {
     }
 }
 
-/// The state held of boot 1, the boot and state told, the facts.
+/// The state held of boot 1, the boot and state received, and the expected events.
 fn transitions() -> Vec<(State, u64, State, Vec<MemberEvent>)> {
     let died = |boot| MemberEvent::Died {
         peer: peer(2, boot),
@@ -144,7 +144,7 @@ fn refutation_ends_a_suspicion_and_may_bring_a_new_address() {
     assert_eq!(member_events(&out), [refuted, moved]);
 }
 
-/// Otherwise a node that first hears the lie would never route a request to the member.
+/// Otherwise a node that first receives the lie would never route a request to the member.
 #[test]
 fn lie_that_a_member_is_a_witness_and_its_correction_are_reported() {
     let mut machine = knowing(&[2, 3]);
@@ -221,7 +221,7 @@ fn death_in_a_full_sync_is_only_a_suspicion_and_a_leave_stays_one() {
     );
 }
 
-/// Relays confirm each real failure, so an accuser without a witness may have been isolated.
+/// Relays confirm each real failure, so an accuser without a confirmation may have been isolated.
 #[test]
 fn suspicion_needs_a_second_confirmation() {
     let accused_by = |accuser, state| Update {
@@ -239,7 +239,7 @@ fn suspicion_needs_a_second_confirmation() {
             member_events(&step(&mut machine, Time(2), observed)).len(),
             1
         );
-        // With that the word of one more for the death is enough.
+        // After that, one more report of the death is enough.
         let observed = gossip(5, [accused_by(5, State::Dead)].to_vec());
         let died = member_events(&step(&mut machine, Time(3), observed));
         assert!(matches!(died[..], [MemberEvent::Died { .. }]), "{died:?}");
@@ -252,7 +252,7 @@ fn suspicion_needs_a_second_confirmation() {
     assert!(matches!(suspected[..], [MemberEvent::Suspected { .. }]));
 }
 
-/// What nobody confirmed is no more than the silence of a node that was isolated.
+/// An unconfirmed suspicion may only mean that this node was isolated.
 #[test]
 fn unconfirmed_suspicion_is_withdrawn_when_another_member_reports_alive() {
     let mut machine = knowing(&[2]);
@@ -264,7 +264,7 @@ fn unconfirmed_suspicion_is_withdrawn_when_another_member_reports_alive() {
     let observed = || gossip(3, [update(2, 1, State::Alive)].to_vec());
     let back = member_events(&step(&mut machine, now, observed()));
     assert!(matches!(back[..], [MemberEvent::Joined(_)]), "{back:?}");
-    // With a witness it stands until node 2 itself refutes it.
+    // With a confirmation it remains until node 2 itself refutes it.
     let dead = gossip(3, [believed(2, 1, State::Dead)].to_vec());
     step(&mut machine, now, dead);
     assert_eq!(member_events(&step(&mut machine, now, observed())), []);
@@ -383,7 +383,7 @@ fn connect_node_2(machine: &mut Membership, boot: u64) {
 }
 
 #[test]
-fn connected_member_becomes_a_witness_only_by_its_own_word() {
+fn connected_member_becomes_a_witness_only_by_its_own_update() {
     let mut machine = knowing(&[2, 3]);
     connect_node_2(&mut machine, 1);
     let mut report = update(2, 1, State::Alive);
@@ -400,7 +400,7 @@ fn connected_member_becomes_a_witness_only_by_its_own_word() {
 }
 
 #[test]
-fn connected_member_is_gone_by_its_own_word_or_with_the_connection() {
+fn connected_member_is_gone_by_its_own_update_or_with_the_connection() {
     let connected = || {
         let mut machine = knowing(&[2, 3]);
         connect_node_2(&mut machine, 1);
@@ -427,7 +427,7 @@ fn connected_member_is_gone_by_its_own_word_or_with_the_connection() {
             let out = step(&mut machine, Time(3) + lan().probe_timeout, Input::Tick);
             assert!(is_gone(&out), "{observed:?}: {out:?}");
             let out = step(&mut connected(), Time(2), gossip(2, [observed].to_vec()));
-            assert!(is_gone(&out), "its own word: {out:?}");
+            assert!(is_gone(&out), "its own update: {out:?}");
         }
     }
 }
@@ -505,10 +505,10 @@ fn connected_suspect_is_probed_twice_before_it_is_declared_dead() {
     assert_eq!(state, Some(State::Dead), "no later than with one probe");
 }
 
-/// Node 5 repeats that node 2 is dead, and names witnesses. Node 2 waits before it refutes, because
-/// it was declared dead too often.
+/// Node 5 repeats that node 2 is dead, and names confirmers. Node 2 waits before it refutes,
+/// because it was declared dead too often.
 #[test]
-fn connected_member_that_answers_survives_the_word_of_a_liar() {
+fn connected_member_that_answers_survives_a_forged_death() {
     let mut machine = knowing(&[2, 3, 4, 5]);
     connect_node_2(&mut machine, 1);
     let state = |machine: &Membership| machine.member(NodeId(2)).map(|it| it.state);
@@ -548,7 +548,7 @@ fn connected_member_that_answers_survives_the_word_of_a_liar() {
         answers.extend(answer(&step(&mut machine, now, lies())));
         assert_eq!(state(&machine), Some(State::Suspect), "at {now}");
     }
-    // Once it is silent, the same words are enough.
+    // Once it is silent, the same reports are enough.
     now = now + SECOND;
     step(&mut machine, now, lies());
     assert_eq!(state(&machine), Some(State::Dead));

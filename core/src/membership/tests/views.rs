@@ -12,7 +12,7 @@ fn views_of(out: &[Output]) -> Vec<View> {
     out.iter().filter_map(view).collect()
 }
 
-/// What a machine tells of one message, when nothing else happens.
+/// The views that a machine reports for one message, when nothing else happens.
 fn only_view(machine: &mut Membership, at: Time, updates: Vec<Update>) -> Vec<View> {
     step(machine, at, gossip(2, updates));
     let out = step(machine, at + SECOND, Input::Tick);

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::super::*;
 use super::helpers::*;
 
-/// A leader whom both others have answered; its first entry is committed.
+/// A leader that both followers have answered; its first entry is committed.
 fn replicating() -> Raft {
     let mut raft = leading();
     for from in [1, 2, 3] {

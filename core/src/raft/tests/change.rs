@@ -143,7 +143,7 @@ fn voter_change_is_refused_with_its_reason() {
     }
     assert_eq!(cluster.nodes[&leader].rejected, 2, "they may just be idle");
     for (number, change_) in (900..).zip(asked) {
-        // It was heard just now.
+        // It has just answered.
         cluster.step(late, Input::PeerUp { node: leader });
         change(&mut cluster, leader, change_, number);
     }
@@ -188,7 +188,7 @@ fn voters_without_a_reachable_majority_are_refused_unless_forced() {
     assert_eq!(cluster.nodes[&leader].changes_refused, []);
 }
 
-/// It leads the change of its own removal, does not count itself, and calls a successor.
+/// It leads the change of its own removal, does not count itself, and transfers leadership.
 #[test]
 fn removed_leader_leads_until_its_removal_is_committed() {
     let (mut cluster, leader) = elected(3, 0, 53);
@@ -270,7 +270,7 @@ fn promoted_learner_votes_before_it_knows_of_its_promotion() {
     let (mut cluster, leader) = elected(2, 1, 56);
     let other = others(&cluster, leader)[0];
     cluster.cuts.insert((leader, n(3)));
-    // It was matched just now; of the change itself it hears nothing.
+    // It has just acknowledged the log, but does not receive the change itself.
     change(&mut cluster, leader, VoterChange::add(n(3)), 7);
     cluster.run(20 * MS);
     assert!(votes_in(&cluster, other).contains(n(3)) && !votes_in(&cluster, n(3)).contains(n(3)));
@@ -322,7 +322,7 @@ fn removed_voter_that_lacks_the_removal_neither_disturbs_nor_wins() {
     change(&mut cluster, leader, VoterChange::remove(gone), 7);
     cluster.run(400 * MS);
     assert!(!votes_in(&cluster, leader).contains(gone));
-    // It reaches everyone but the leader, who would tell it.
+    // It reaches all nodes but the leader, so it does not learn of its removal.
     cluster.cuts.clear();
     cluster.cuts.extend([(leader, gone), (gone, leader)]);
     let term = cluster.term();

@@ -33,7 +33,7 @@ pub(super) struct Slot {
     pub(super) reads: Vec<Result<(Ticket, LogIndex), Ticket>>,
     pub(super) changes_refused: Vec<ChangeRefused>,
     pub(super) transfers: Vec<Result<NodeId, TransferRefused>>,
-    /// The tokens under which its vote was to be taken.
+    /// The tokens with which it asked for its demotion.
     pub(super) demotions_needed: Vec<u64>,
     held: Vec<(usize, NodeId, Message)>,
     boot: u64,
@@ -92,7 +92,7 @@ impl Cluster {
         cluster
     }
 
-    /// New nodes that write their state down after this many bytes of entries.
+    /// New nodes that take a snapshot after this many bytes of entries.
     pub(super) fn with_snapshots(voters: u64, learners: u64, seed: u64, bytes: usize) -> Cluster {
         let mut cluster = Cluster::new(voters, learners, seed);
         cluster.config.snapshot_bytes = bytes;
@@ -102,7 +102,7 @@ impl Cluster {
         cluster
     }
 
-    /// Nodes whose logs are new, and which nobody has connected yet.
+    /// Nodes whose logs are new, and which are not connected yet.
     pub(super) fn with_new_logs(voters: u64, learners: u64, seed: u64) -> Cluster {
         let mut cluster = Cluster::new(voters, learners, seed);
         for node in cluster.names() {
@@ -121,7 +121,7 @@ impl Cluster {
         cluster
     }
 
-    /// Nodes with a past; each begins to wait for a leader at its own time.
+    /// Nodes with existing logs; each begins to wait for a leader at its own time.
     pub(super) fn recovered(voters: u64, pasts: Vec<(Recovered, Time)>, seed: u64) -> Cluster {
         let seed = Seed::from_number(seed);
         let mut cluster = Cluster {
@@ -206,7 +206,7 @@ impl Cluster {
         slot.raft = Some(raft);
     }
 
-    /// Kills a node; of what was not durable, the first `kept` records survive.
+    /// Kills a node; the first `kept` of its unsynced records survive.
     pub(super) fn crash(&mut self, node: NodeId, kept: usize) {
         let slot = self.slot(node);
         slot.raft = None;
@@ -223,7 +223,7 @@ impl Cluster {
         self.slot(node).durable = 1;
     }
 
-    /// The disk of a node is empty, and nobody has said why.
+    /// The disk of a node is empty, and no rebuild is requested.
     pub(super) fn new_log(&mut self, node: NodeId, id: u64) {
         self.slot(node).records = Vec::from([Record::NewLog { id }]);
         self.slot(node).durable = 1;
@@ -260,7 +260,7 @@ impl Cluster {
         self.cuts.insert((n(from), n(to)));
     }
 
-    /// Cuts both ways between each pair.
+    /// Cuts both directions between each pair.
     pub(super) fn split(&mut self, pairs: &[(u64, u64)]) {
         for (a, b) in pairs {
             self.cut(*a, *b);
@@ -347,7 +347,7 @@ impl Cluster {
         }
     }
 
-    /// What stands for the log up to `index`: every entry of it in short.
+    /// The snapshot state for the log up to `index`: a short form of each entry.
     pub(super) fn state_at(&self, index: LogIndex) -> Payload {
         let applied = &self.committed_log[..usize::try_from(index.0).unwrap()];
         let short = |entry: &Entry| [entry.index.0, entry.term.0].map(u64::to_le_bytes);

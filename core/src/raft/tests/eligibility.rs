@@ -1,4 +1,5 @@
-//! Whom a node obeys: what nodes without a vote can do, and how a new voter is recognised.
+//! Which leaders and candidates a node accepts: what non-voters can do, and how a new voter is
+//! recognised.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -51,7 +52,7 @@ fn node_without_a_vote_changes_neither_term_nor_log_nor_leader() {
             for message in messages {
                 let mut raft = make();
                 let before = (raft.soft_state(), raft.last_index(), raft.commit());
-                // The second time it has asked others, and nobody confirmed it.
+                // The second time it has queried its peers, and none confirmed the sender.
                 for at in [2_000, 9_000] {
                     let out = receive(&mut raft, at, 7, message.clone());
                     let is_done = |it: &Output| matches!(it, Output::Persist(_));
@@ -87,7 +88,7 @@ fn no_message_takes_a_node_to_the_last_term() {
 
 /// A vote, and the last entry of the log that names it.
 type Answer = (bool, u64);
-/// The connected nodes, the answers that come, and whether the candidate is obeyed.
+/// The connected nodes, the answers that come, and whether the candidate is accepted.
 type Case = (&'static [u64], &'static [(u64, Answer)], bool);
 const YES: Answer = (true, 70);
 const NO: Answer = (false, 70);
@@ -95,7 +96,7 @@ const OLD: Answer = (true, 1);
 
 /// n4 campaigns, and the log of n1 names n1, n2 and n3 since entry 2.
 #[test]
-fn candidate_is_obeyed_once_a_known_voter_or_most_others_confirm_it() {
+fn candidate_is_accepted_once_a_known_voter_or_most_others_confirm_it() {
     let mut log = super::helpers::entries(1, &[1, 1]);
     log[1].voters = Some(Voters::of((1..=3).map(n).collect()).into());
     let past = Recovered {
@@ -213,7 +214,7 @@ fn node_without_a_log_follows_the_leader_that_its_introducer_confirms() {
     assert_eq!(leader_after(by, 2, Some((1, yes.clone()))), Some(n(2)));
     assert_eq!(leader_after(by, 2, Some((7, yes))), None);
     assert_eq!(leader_after(by, 7, Some((1, info(7, false, 3)))), None);
-    // Nobody else has a log: the cluster has one voter.
+    // No other node has a log: the cluster has one voter.
     assert_eq!(leader_after(None, 2, None), None);
     let no_log = info(2, false, 0);
     assert_eq!(leader_after(None, 2, Some((7, no_log))), Some(n(2)));
@@ -285,7 +286,8 @@ fn leader_that_is_cut_off_does_not_campaign_against_the_successor_that_a_learner
     assert_eq!((out, raft.soft_state().term), (Vec::new(), Term(1)));
 }
 
-/// Whatever took it there, the others go on without it, and it comes back as a node without a past.
+/// Whatever raised its term, the other voters continue without it, and it returns with an empty
+/// log.
 #[test]
 fn voter_with_a_term_out_of_reach_returns_when_it_is_rebuilt() {
     let far = Recovered {

@@ -37,7 +37,7 @@ pub(super) fn propose(data: impl Into<Vec<Payload>>) -> Input {
     Input::Propose { data: data.into() }
 }
 
-/// The fold of the records that survived.
+/// The state recovered from the surviving records.
 pub(super) fn fold(records: &[Record]) -> Recovered {
     let mut state = Recovered::default();
     for record in records {

@@ -7,7 +7,7 @@ fn at(millis: u64) -> Time {
     Time::from_millis(millis)
 }
 
-/// What delays make of the configured timeouts, in milliseconds.
+/// The configured timeouts as extended by delays, in milliseconds.
 fn extended(jitter: &Jitter, now: u64, timeouts: (u64, u64)) -> (u128, u128) {
     let [least, most] = [timeouts.0, timeouts.1].map(Duration::from_millis);
     let config = Config {
@@ -82,7 +82,7 @@ fn due_ms(raft: &Raft) -> u64 {
     raft.deadline().unwrap().at.as_millis()
 }
 
-/// When a leader that nobody answers gives up.
+/// When a leader that gets no answers steps down.
 fn steps_down_at(raft: &mut Raft) -> u64 {
     loop {
         let now = due_ms(raft);
@@ -93,8 +93,8 @@ fn steps_down_at(raft: &mut Raft) -> u64 {
     }
 }
 
-/// A tick that comes late says that this process did not run, not that the leader is gone: its
-/// heartbeats may lie in the inbox.
+/// A late tick shows that this process did not run, not that the leader is gone: its heartbeats may
+/// lie in the inbox.
 #[test]
 fn late_election_timer_is_extended_and_a_punctual_one_campaigns() {
     let mut raft = following();
@@ -104,7 +104,7 @@ fn late_election_timer_is_extended_and_a_punctual_one_campaigns() {
     let mut stopped = raft.clone();
     receive(&mut raft, 1481, 1, append(1, (0, 0), 0, &[]));
     assert_eq!(raft.soft_state().leader, Some(n(1)));
-    // But where no heartbeat lies in the inbox, the wait has an end.
+    // Without a heartbeat in the inbox, the extended timeout still expires.
     fire_next(&mut stopped);
     assert_eq!(stopped.soft_state().role, Role::PreCandidate);
 }
@@ -121,7 +121,7 @@ fn heartbeat_jitter_extends_the_election_timeout_but_not_the_refusal_of_candidat
 }
 
 #[test]
-fn late_vote_extends_timeouts_only_while_nobody_leads() {
+fn late_vote_extends_timeouts_only_without_a_leader() {
     // (when the vote arrives, whether another node leads by then, the least timeout)
     let table = [
         (1500, false, 750),
@@ -155,7 +155,7 @@ fn leader_keeps_leading_after_a_pause_but_not_without_a_majority() {
     assert_eq!(steps_down_at(&mut raft), 1000 + 1000);
 }
 
-/// A follower's answers that spread lengthen the leader's check as well.
+/// Jitter in a follower's answers also extends the leader's quorum check.
 #[test]
 fn reply_jitter_extends_the_quorum_check() {
     let mut raft = leading();

@@ -51,7 +51,7 @@ fn heartbeats_to_learners_are_spread_whatever_their_ids() {
     }
 }
 
-/// A learner without the log, as a rebuilt node is one, waits for heartbeats: it has nothing else.
+/// A learner without the log, such as a rebuilt node, depends on heartbeats to make progress.
 #[test]
 fn learner_receives_every_heartbeat_until_its_log_matches() {
     let mut raft = leading();
@@ -116,7 +116,7 @@ fn heartbeat_goes_to_a_bounded_number_of_learners() {
     }
 }
 
-/// No connection need have led to a learner: the leader makes one, and not all at a moment.
+/// A learner may have no connection to the leader yet. The leader dials such nodes one at a time.
 #[test]
 fn leader_connects_to_known_nodes_one_per_heartbeat() {
     let mut raft = machine(1, Recovered::default());

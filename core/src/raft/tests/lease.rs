@@ -8,7 +8,7 @@ use super::super::*;
 use super::helpers::*;
 use crate::seed::{Seed, Stream};
 
-/// A bound of a tenth: of 150 ms a leader counts on 122 ms.
+/// A drift bound of 10%: a timeout of 150 ms gives a lease of 122 ms.
 fn trusting() -> Config {
     Config {
         lease_drift_ppm: 100_000,
@@ -107,7 +107,7 @@ fn no_lease_before_the_first_commit_nor_after_timeout_now() {
     let call = Message::TimeoutNow(TimeoutNow { term: Term(1) });
     assert!(out.contains(&send(2, call)));
     assert!(!is_answered(&mut raft, 1011));
-    // The call may still be on its way when the leader has given up.
+    // `TimeoutNow` may still be in flight when the leader has given up.
     do_step(&mut raft, 1320, Input::Tick);
     receive(&mut raft, 1321, 2, lease_reply(1, 3, matched(1)));
     assert!(!is_answered(&mut raft, 1322));
@@ -134,7 +134,7 @@ fn voter_refuses_elections_while_a_lease_may_hold() {
     assert!(!asks(&mut raft, 1149, 2));
     assert_eq!(raft.soft_state().term, Term(1));
     assert!(asks(&mut raft, 1150, 2));
-    // A higher term does not release it, only the leader's call does.
+    // A higher term does not release it, only a leadership transfer does.
     let mut raft = follower();
     receive(&mut raft, 1010, 3, pre_vote_reply(7, false));
     assert_eq!(raft.soft_state().term, Term(7));

@@ -1,4 +1,4 @@
-//! Voters that are to leave the cluster: they vote, and let others lead.
+//! Voters that are leaving the cluster: they vote, and let others lead.
 
 use super::super::*;
 use super::cluster::{Cluster, Disk};
@@ -6,7 +6,7 @@ use super::helpers::{MS, config, data, n};
 use super::replication::others;
 use crate::voters::{ChangeRefused, VoterChange};
 
-/// A node is to leave, and earlier answers no longer count.
+/// A node begins to leave, and earlier answers no longer count.
 fn leave(cluster: &mut Cluster, node: NodeId) {
     cluster.step(node, Input::Leaving(true));
     cluster.run(config().election_timeout_max);

@@ -34,11 +34,11 @@ fn survives(name: &str, voters: u64, leader: u64, damage: impl Fn(&mut Cluster),
         );
         cluster.check_log_matching();
     }
-    assert!(tried >= 4, "{name}: {tried} seeds tell something");
+    assert!(tried >= 4, "{name}: {tried} seeds were usable");
 }
 
-/// Partial partitions: bridges (A, B, C), a leader that is deaf (E) or dumb (F), a deaf follower
-/// (G).
+/// Partial partitions: bridges (A, B, C), a leader that cannot receive (E) or send (F), a follower
+/// that cannot receive (G).
 #[test]
 fn partial_partitions_neither_stop_commits_nor_raise_terms() {
     let two_timeouts = 600 * MS;

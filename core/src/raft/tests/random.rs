@@ -71,7 +71,7 @@ fn disturb(cluster: &mut Cluster, plan: &mut Random, crashes: u64, number: u64) 
         }
         13 => cluster.step(node, Input::DiskStalled),
         18.. => {
-            // A crash tells most where something is not durable yet.
+            // A crash is the hardest test on a node with unsynced records.
             let is_unsynced = |node: &NodeId| {
                 let slot = &cluster.nodes[node];
                 slot.durable < slot.records.len()

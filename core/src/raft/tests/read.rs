@@ -51,7 +51,7 @@ fn read_costs_one_round_trip_and_none_with_a_single_voter() {
     assert_eq!(alone.nodes[&n(1)].reads, [Ok((Ticket(8), LogIndex(1)))]);
 }
 
-/// The old leader must not answer from what it knows (etcd issue 20418 had it answer).
+/// The old leader must not answer from its stale state (etcd issue 20418 had it answer).
 #[test]
 fn replaced_leader_confirms_no_read() {
     let mut cluster = Cluster::new(3, 0, 62);
@@ -67,7 +67,7 @@ fn replaced_leader_confirms_no_read() {
     }
     cluster.run_until(280 * MS, |w| w.leader().is_some_and(|it| it != old));
     let is_unaware = cluster.raft(old).soft_state().role == Role::Leader;
-    assert!(is_unaware, "else this tells nothing");
+    assert!(is_unaware, "the test depends on this");
     read(&mut cluster, old, 7);
     cluster.run(400 * MS);
     assert_eq!(
@@ -114,7 +114,7 @@ fn reads_of_the_same_moment_share_one_round_trip() {
     assert_eq!(out, (0..64).map(|it| readable(it, 1)).collect::<Vec<_>>());
 }
 
-/// What its predecessor committed, a new leader knows only when its own first entry is committed.
+/// A new leader knows its predecessor's commit index only when its own first entry is committed.
 #[test]
 fn new_leader_answers_no_read_before_it_commits_its_first_entry() {
     let mut raft = machine(1, Recovered::default());
@@ -150,7 +150,7 @@ fn deposed_leader_refuses_waiting_reads() {
     assert_eq!(cluster.nodes[&leader].reads, refused);
 }
 
-/// A majority that answers need not be able to write: its disks may stand still.
+/// A majority that answers need not be able to write: its disks may stall.
 #[test]
 fn read_times_out_while_the_first_entry_is_uncommitted() {
     let mut raft = machine(1, Recovered::default());

@@ -183,7 +183,7 @@ fn pending_read_times_out_confirmed_or_not() {
     receive(&mut raft, 60, LEADER, reported(request, Some(9)));
     let mut late = Vec::new();
     for at in (70..1400).step_by(10) {
-        // The leader beats, and commits nothing more.
+        // The leader sends heartbeats, and commits nothing more.
         receive(&mut raft, at, LEADER, append(1, (1, 1), 1, &[]));
         let out = answers(do_step(&mut raft, at, Input::Tick)).into_iter();
         late.extend(out.map(|answer| (at, answer)));

@@ -95,7 +95,7 @@ fn rebuilding_node_waits_until_a_current_leader_commits_its_demotion() {
             message: refusal
         }]
     );
-    // It takes entries now, and still gives no vote: its log does not hold the entry.
+    // It accepts entries now, and still grants no vote: its log does not hold the entry.
     receive(&mut raft, 50, 1, append(4, (0, 0), 9, &[4]));
     assert_eq!(receive(&mut raft, 900, 2, vote(5, (1, 4))), []);
     let taken = receive(&mut raft, 1000, 1, append(4, (1, 4), 9, &[4]));
@@ -176,7 +176,7 @@ fn snapshot_records_repeat_that_a_rebuild_is_pending() {
     assert_eq!(super::helpers::fold(&records).rebuild, None);
 }
 
-/// Node 3 has acknowledged what its leader committed with it, and the other voter lacks.
+/// The leader has committed an entry with node 3 alone; the other voter lacks it.
 fn entry_acknowledged_by_a_voter_that_loses_its_disk() -> (Cluster, NodeId, NodeId, NodeId) {
     let mut cluster = Cluster::new(3, 0, 71);
     cluster.connect_all();
@@ -249,7 +249,7 @@ fn rebuild_survives_restarts_and_ends_once() {
     );
 }
 
-/// As a voter it would ignore the very election that must give it a leader to end its rebuild.
+/// As a voter it would ignore the election of the leader that it needs to end its rebuild.
 #[test]
 fn learner_is_promoted_only_when_the_end_of_its_rebuild_is_durable() {
     // The leader may remember the log that the learner had before.

@@ -420,7 +420,7 @@ fn uncommitted_bytes_are_bounded_except_for_entries_of_the_protocol() {
         "a large one while nothing waits"
     );
     assert!(!put(&mut raft, 1, false));
-    assert!(!put(&mut raft, 1, true), "twice the bound is a bound");
+    assert!(!put(&mut raft, 1, true), "internal ones are bounded");
     receive(&mut raft, 1002, 1, append_reply(1, 0, matched(2)));
     receive(&mut raft, 1002, 2, append_reply(1, 3, matched(2)));
     assert_eq!(raft.commit(), LogIndex(2));

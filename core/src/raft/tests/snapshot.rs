@@ -1,4 +1,4 @@
-//! The log is cut short, and those who need what is gone get the state instead.
+//! Log compaction, and snapshots for followers that need compacted entries.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -132,7 +132,7 @@ fn snapshot_parts_are_assembled_and_offered_once() {
     let skipped = receive(&mut raft, 3, 1, install(3, whole.part(8, 2)));
     assert_eq!(skipped, [send(1, held(3, 9, 4))]);
     receive(&mut raft, 4, 1, install(3, whole.part(4, 4)));
-    // The next leader goes on where this one stops.
+    // The next leader resumes the transfer where this one stops.
     let asked = receive(&mut raft, 5, 3, install(4, whole.part(0, 0)));
     assert!(asked.contains(&send(3, held(4, 9, 8))), "{asked:?}");
     let last = receive(&mut raft, 6, 3, install(4, whole.part(8, 4)));
@@ -362,8 +362,8 @@ fn no_snapshot_is_taken_during_joint_consensus() {
     }
 }
 
-/// etcd's `slow_follower_after_compaction`: the log is kept from the snapshot before on, so one
-/// that lags a little needs no state.
+/// etcd's `slow_follower_after_compaction`: the log is kept back to the previous snapshot, so a
+/// follower that lags a little needs no snapshot.
 #[test]
 fn follower_slightly_behind_a_snapshot_catches_up_by_entries() {
     let mut cluster = Cluster::with_snapshots(3, 0, 11, 400);

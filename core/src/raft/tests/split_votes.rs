@@ -4,7 +4,7 @@ use super::cluster::{Cluster, Disk};
 use super::helpers::{MS, n};
 use crate::time::Time;
 
-/// How long an election may take over a network that is as slow as the waits are far apart.
+/// How long an election may take when the network delay is as large as the spread of the timeouts.
 const BOUND_MS: u32 = 3_000;
 
 /// A vote waits for two disks, one after the other, and each takes longer than an election timeout.
@@ -41,7 +41,7 @@ fn voters_elect_a_leader_when_a_round_trip_takes_longer_than_the_timeout() {
 }
 
 /// Answers take longer than the draws of two voters usually differ: they collide, and the next
-/// draws tell them apart.
+/// draws separate them.
 #[test]
 fn split_vote_ends_with_the_next_randomized_timeouts() {
     let (mut collided, mut longest) = (0, Time::ZERO);

@@ -131,7 +131,7 @@ fn follower_campaigns_early_after_its_leader_steps_down() {
         cause,
     };
     assert!(out.contains(&Output::Note(note)), "{out:?}");
-    // What was on its way from the old leader is taken as ever.
+    // Messages of the old leader that were in flight are still accepted.
     let mut raft = following(config());
     receive(&mut raft, 1010, 1, step_down(2));
     receive(&mut raft, 1011, 1, append(2, (1, 2), 1, &[]));
@@ -185,7 +185,7 @@ fn step_down_notice_never_extends_a_timeout_nor_breaks_a_lease() {
     assert!(out.contains(&promise(2, vote_reply(3, true))));
 }
 
-/// A learner elects nobody, but its reads and proposals need not wait for that leader.
+/// A learner does not vote, but its reads and proposals need not wait for that leader.
 #[test]
 fn learner_forgets_a_leader_that_steps_down() {
     let mut raft = machine(4, Recovered::default());

@@ -208,7 +208,7 @@ fn leader_with_a_stalled_disk_and_no_transfer_target_steps_down_within_one_timeo
     let is_stalled = |notice: &Notice| has_cause(notice, Cause::DiskStalled);
     assert!(cluster.nodes[&leader].notices.iter().any(is_stalled));
     assert_eq!(cluster.raft(leader).soft_state().role, Role::Follower);
-    // Nobody else is better: a single voter leads on.
+    // A single voter has no transfer target, and keeps leading.
     let mut alone = Cluster::new(1, 0, 39);
     alone.run(MS);
     alone.step(n(1), Input::DiskStalled);

@@ -1,4 +1,4 @@
-//! Witnesses: they lead only where nobody else can, and transfer leadership soon.
+//! Witnesses: they lead only when no other voter can, and transfer leadership soon.
 
 use super::super::transfer::LAST_RESORT;
 use super::super::*;
@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 use super::helpers::{MS, config, n};
 use super::replication::{has_cause, others};
 
-/// Three voters, of which the third is a witness, as everyone knows.
+/// Three voters, of which the third is a witness, as all nodes know.
 fn with_witness(seed: u64) -> Cluster {
     let mut cluster = Cluster::new(3, 0, seed);
     cluster.witnesses.insert(n(3));
@@ -26,7 +26,8 @@ fn witness_is_not_elected_while_a_data_voter_can_win() {
     }
 }
 
-/// The leader commits an entry with the witness alone and dies; the other voter, which lacks it.
+/// The leader commits an entry with the witness alone and dies. Also returns the other voter, which
+/// lacks the entry.
 fn entry_survives_on_the_witness_alone(cluster: &mut Cluster) -> NodeId {
     let leader = cluster.elect();
     let other = others(cluster, leader)[0];
@@ -76,7 +77,7 @@ fn leading_witness_transfers_only_to_a_voter_with_all_committed_entries() {
     cluster.run(400 * MS);
     assert!(
         transfers(&cluster) <= 1,
-        "it holds too little to be called again"
+        "it lags too far for another transfer"
     );
     cluster.nodes.get_mut(&other).unwrap().disk = super::cluster::Disk::Within(MS);
     cluster.sync(other);

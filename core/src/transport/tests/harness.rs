@@ -78,7 +78,7 @@ pub(super) struct End {
     /// Class, stream and cost of what the host has not taken.
     pub(super) unconsumed: Vec<(Priority, u16, usize)>,
     pub(super) now: Time,
-    /// Whether the peer is admitted when it has introduced itself.
+    /// Whether the peer is admitted when its hello arrives.
     pub(super) admits: bool,
 }
 
@@ -138,7 +138,7 @@ impl End {
         }
     }
 
-    /// Admits the peer as soon as it has introduced itself.
+    /// Admits the peer as soon as its hello arrives.
     pub(super) fn receive(&mut self, bytes: &[u8]) -> Vec<Event> {
         let (mut events, mut taken) = (Vec::new(), Vec::new());
         let mut sink = |output: Output<'_>| {

@@ -204,7 +204,7 @@ fn stalled_session_without_an_open_connection_asks_for_one() {
 }
 
 #[test]
-fn last_goodbye_reports_what_was_not_taken() {
+fn last_goodbye_reports_undelivered_frames() {
     let (mut a, mut b) = pair();
     a.send(Priority::Normal, b"one").unwrap();
     assert_eq!(messages(&b.receive(&a.transmit_all())), ["one"]);

@@ -1,4 +1,4 @@
-//! How those learn of its end who wait for a send, and when a host connects again.
+//! How waiters learn the outcome of their sends, and when a host reconnects.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use super::super::{
 use super::harness::{End, Event, NOW, config, exchange, hello, pair};
 use crate::time::Time;
 
-/// How the sends of A ended, by who waits.
+/// How the sends of A ended, by waiter.
 type Ended = Vec<(u32, &'static str)>;
 
 fn name(outcome: Outcome<'_>) -> &'static str {
@@ -57,7 +57,7 @@ impl Host {
         host
     }
 
-    /// What has left over the connection.
+    /// The bytes sent over the connection.
     fn transmit(&mut self) -> Vec<u8> {
         let (mut bytes, mut memory) = (Vec::new(), Vec::new());
         let session = &mut self.traffic.session;
@@ -69,7 +69,7 @@ impl Host {
         bytes
     }
 
-    /// Lets everything arrive; what the other end has received.
+    /// Delivers all pending bytes, and returns what the other end has received.
     fn exchange(&mut self) -> Vec<Event> {
         let mut events = Vec::new();
         loop {
@@ -209,7 +209,7 @@ fn each_waiter_learns_how_its_send_ended() {
     assert_eq!(a.traffic.deadline(), Some(NOW + ms(400)));
     assert_eq!((a.tick(399), a.ended.len()), (None, 4));
     assert_eq!((a.tick(400), a.ended[4]), (None, (3, "late")));
-    assert_eq!(a.tick(2_000), None, "the send timeout finds nobody waiting");
+    assert_eq!(a.tick(2_000), None, "the send timeout finds no waiter");
     assert_eq!((a.traffic.deadline(), a.ended.len()), (None, 5));
 }
 
@@ -356,7 +356,7 @@ fn aborted_stream_is_not_reported_as_delivered() {
 }
 
 #[test]
-fn death_of_the_peer_ends_the_requests_that_have_left_and_not_the_session() {
+fn death_of_the_peer_ends_sent_requests_but_not_the_session() {
     let mut a = Host::new();
     a.request(1, NOW + ms(500));
     a.exchange();
@@ -384,7 +384,7 @@ fn death_of_an_earlier_boot_ends_no_request_even_without_a_connection() {
 }
 
 #[test]
-fn lost_session_tells_what_never_arrives() {
+fn lost_session_reports_unsent_messages_as_undelivered() {
     let mut a = Host::new();
     a.send(1);
     a.request(2, NOW + ms(500));
@@ -403,7 +403,7 @@ fn lost_session_tells_what_never_arrives() {
 }
 
 #[test]
-fn host_connects_again_while_anything_is_under_way() {
+fn host_reconnects_while_traffic_is_pending() {
     let mut a = Host::new();
     a.traffic.on_disconnected(NOW, true);
     assert_eq!(a.tick(0), None, "nothing is");
@@ -507,7 +507,7 @@ fn class_that_a_stream_keeps_full_is_not_stuck() {
         while a.traffic.session.write_stream(NOW, stream, body).is_ok() {}
         assert!(a.traffic.submit(NOW, Priority::Low, message).is_err());
         assert!(!a.traffic.is_stuck(Priority::Low), "{millis}");
-        // Nobody repeats the message, and the stream goes on.
+        // The sender does not retry the message, and the stream continues.
         for _ in 0..20 {
             while a.traffic.session.write_stream(NOW, stream, body).is_ok() {}
             a.exchange();
@@ -584,7 +584,7 @@ fn senders_get_room_in_the_order_in_which_they_came() {
 }
 
 #[test]
-fn sender_in_line_that_never_asks_again_blocks_nobody() {
+fn waiter_that_never_retries_blocks_no_other_sender() {
     let mut a = Host::new();
     a.traffic.enqueue_waiter(Priority::Low, 20_000);
     for len in [19_999, 100, 7000].repeat(50) {

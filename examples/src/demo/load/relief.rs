@@ -11,13 +11,13 @@ use tokio::task::JoinSet;
 use super::Host;
 use crate::report::Narrator;
 
-/// How long a request takes at a node that is well, and at the slow one.
+/// How long a request takes at a healthy node, and at the slow one.
 const WELL: Duration = Duration::from_millis(5);
 const SLOW: Duration = Duration::from_millis(50);
-/// Requests that each node has under way: so few that what they wait for is the service, and not
-/// the processors that all nodes of this process share.
+/// Concurrent requests per node. So few that they wait for the service, not for the processors that
+/// all nodes of this process share.
 const CLIENTS: usize = 8;
-/// How often the shares are looked at.
+/// How often the shares are sampled.
 const WINDOW: Duration = Duration::from_millis(100);
 /// The number of consecutive windows that must show the relief. A single one could be chance.
 const WINDOWS: u32 = 3;
@@ -32,7 +32,7 @@ pub(super) struct Service {
 }
 
 impl Service {
-    /// Does one request.
+    /// Serves one request.
     pub(super) async fn serve(&self) {
         self.taken.fetch_add(1, Ordering::Relaxed);
         let micros = self.takes_micros.load(Ordering::Relaxed);
@@ -45,18 +45,18 @@ impl Service {
     }
 }
 
-/// What the others did about it.
+/// How the other nodes reacted to the slow node.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Relief {
     slow_node: u64,
-    /// Its share of all requests in permille, every 100 ms from the moment on.
+    /// Its share of all requests in permille, every 100 ms since the slowdown.
     shares: Vec<u64>,
     /// When it had had less than half of its fair share for three windows.
     relieved_ms: Option<u64>,
     pub(super) kept: bool,
 }
 
-/// All nodes ask each other; then the last one becomes slow.
+/// All nodes send each other requests; then the last one becomes slow.
 pub(super) async fn run(hosts: &[Host], narrator: &Narrator) -> Option<Relief> {
     let slow = hosts.last()?;
     hosts.iter().for_each(|host| host.service.set(WELL));
@@ -109,7 +109,7 @@ pub(super) async fn run(hosts: &[Host], narrator: &Narrator) -> Option<Relief> {
     Some(relief)
 }
 
-/// One request after the other, each to the node that is chosen for it.
+/// Sends one request after another, each to the node that the router chooses.
 async fn ask(manager: ClusterNetworkManager, is_over: Arc<AtomicBool>) {
     while !is_over.load(Ordering::Relaxed) {
         let _lost = manager.request_to(&Request::default(), b"work").await;

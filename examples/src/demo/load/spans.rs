@@ -23,7 +23,7 @@ impl Default for Spans {
 }
 
 impl Spans {
-    /// One more.
+    /// Records a span.
     pub(super) fn add(&mut self, micros: u64) {
         if self.seen.is_multiple_of(self.every) {
             if self.kept.len() == KEPT_MAX {
@@ -39,18 +39,18 @@ impl Spans {
         self.seen += 1;
     }
 
-    /// How many there were.
+    /// The number of spans recorded, including those not kept.
     pub(super) fn seen(&self) -> u64 {
         self.seen
     }
 
-    /// Forgets them.
+    /// Discards all spans.
     pub(super) fn clear(&mut self) {
         self.kept.clear();
         (self.every, self.seen) = (1, 0);
     }
 
-    /// The bound that this many of a thousand do not exceed; nothing if there are none.
+    /// The quantile at `permille`; NaN if there are no spans.
     pub(super) fn permille(&mut self, permille: usize) -> f64 {
         self.kept.sort_unstable();
         let at = self.kept.len() * permille / 1000;

@@ -2,8 +2,8 @@
 //! role, one command starts the program; when it loses the role, another stops it (docs/agent.md).
 //!
 //! Roles are exclusive. The node that loses one gives it back when the program has stopped. If that
-//! node is cut off or dies, the role moves when its lease is over; so a program is stopped
-//! `stops_within` before that, also while it still starts.
+//! node is cut off or dies, the role moves when its lease expires; so the agent stops a program
+//! `stops_within` before that, even if the program is still starting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
@@ -47,7 +47,7 @@ const AGAIN: Duration = Duration::from_secs(1);
 const NOTIFY_AGAIN: Duration = Duration::from_millis(10);
 /// How long an agent that cannot start tries to stop programs. Its `stops_within` may be wrong.
 const STOP_BEFORE_REFUSAL: Duration = Duration::from_secs(10);
-/// How long programs may take to stop when the agent is told to end.
+/// How long programs may take to stop after the agent receives a termination signal.
 const DRAIN: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
@@ -61,7 +61,7 @@ pub(crate) struct Options {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Settings {
-    /// Where this node listens.
+    /// The address that this node listens on.
     listen: SocketAddr,
     /// The addresses of other nodes to join through.
     #[serde(default)]
@@ -99,7 +99,7 @@ impl Settings {
         Ok(toml::from_str(&text).map_err(|error| in_file(home, error))?)
     }
 
-    /// Checks them, with the node's certificate and configuration.
+    /// Checks the settings against the node's certificate and configuration.
     fn check(&self, home: &Path) -> Result<()> {
         let config: toml::Table = toml::from_str(&effective_config(home)?)?;
         let lease = duration(config["control"]["role_lease"].as_str().unwrap_or_default())?;
@@ -155,7 +155,7 @@ fn check_program(program: &str) -> std::result::Result<(), &'static str> {
     let files = match std::env::var_os("PATH") {
         _ if program.contains('/') => vec![PathBuf::from(program)],
         Some(path) => Vec::from_iter(std::env::split_paths(&path).map(|it| it.join(program))),
-        // The C library has a default, which only it knows.
+        // The C library then uses a default path, which is unknown here.
         None => return Ok(()),
     };
     let file = files.into_iter().find(|it| may_execute(it));
@@ -188,13 +188,13 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     if let Err(error) = TcpListener::bind(settings.listen)
         && error.kind() == io::ErrorKind::AddrInUse
     {
-        // Nor are those of an agent that runs on a copy of this home.
+        // The same holds for an agent that runs on a copy of this home.
         let address = settings.listen;
         return Err(StartError::Listen { address, error }.into());
     }
     let mut must_end = pin!(signal_to_end().await?);
-    // An agent before this one may have left programs, which another node may start soon. They are
-    // stopped even if this one cannot start, for example because its certificate has expired.
+    // An earlier agent may have left programs running, which another node may start soon. They are
+    // stopped even if this agent cannot start, for example because its certificate has expired.
     let checked = settings.check(&home);
     for hooks in settings.roles.values_mut().filter(|_| checked.is_err()) {
         // The other half is for `kill`.
@@ -205,7 +205,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     let mut leftovers = Vec::from_iter(leftovers.map(|(name, it)| Leftover::stop(name, it)));
     for (leftover, hooks) in leftovers.iter_mut().zip(settings.roles.values()) {
         let limit = hooks.stops_within.saturating_mul(2);
-        let _goes_on = timeout_at(began + limit, leftover.task.join_next()).await;
+        let _continues = timeout_at(began + limit, leftover.task.join_next()).await;
     }
     checked?;
     settings.check_programs()?;
@@ -234,12 +234,12 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     };
     let (joining, seeds) = (manager.clone(), settings.join);
     tokio::spawn(async move {
-        // The node goes on trying by itself.
+        // The node keeps retrying by itself.
         while !seeds.is_empty() && joining.join_cluster(seeds.clone()).await.is_err() {
             sleep(AGAIN).await;
         }
     });
-    // A request that nobody takes would hold up the drain.
+    // An unread request would hold up the drain.
     let messages = manager.messages();
     tokio::spawn(async move { while messages.next().await.is_some() {} });
     let known = settings.roles.keys();
@@ -267,7 +267,7 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         let _is_sent = ready.await;
         report_state("STOPPING=1").await;
     });
-    // The roles go back one by one, as their programs stop.
+    // The roles are released one by one, as their programs stop.
     let cannot_complete = async {
         let mut since = Instant::now();
         while since.elapsed() < slowest.unwrap_or_default() + AGAIN {
@@ -283,14 +283,14 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
     };
     manager.shutdown().await;
     programs.join_all().await;
-    // Without a majority nobody takes the roles over: the programs have still stopped.
+    // Without a majority no node takes the roles over, but the programs have stopped anyway.
     if let Err(error) = drained {
         say(Log::Stderr, &format!("not drained: {error}"));
     }
     Ok(Report::silent())
 }
 
-/// Whether a majority of the voters lives, and another one of them can lead.
+/// Whether a majority of the voters is alive, and another one of them can lead.
 async fn has_successor(manager: &ClusterNetworkManager) -> Result<bool> {
     let (status, quorum) = (manager.status().await?, manager.quorum().await?);
     // The targets are the live members, without witnesses.
@@ -325,7 +325,7 @@ async fn signal_to_end() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
-/// A program that an earlier agent may have left running. This one tries to stop it until that
+/// A program that an earlier agent may have left running. This agent tries to stop it until that
 /// succeeds, or until it holds the role.
 struct Leftover {
     task: JoinSet<()>,
@@ -348,7 +348,7 @@ impl Leftover {
     }
 
     /// Waits for the last attempt, which would stop a program that starts now. Returns false if it
-    /// takes too long; the attempts then go on.
+    /// takes too long; the attempts then continue.
     async fn give_up(&mut self) -> bool {
         self.may_run.store(true, Relaxed);
         let has_ended = timeout(self.limit, self.task.join_next()).await.is_ok();
@@ -407,8 +407,8 @@ async fn serve(
         if end == End::Failed {
             sleep(AGAIN).await;
         } else if own_epoch(&manager, &manager.role(&name)) == Some(held.epoch()) {
-            // Only the lease is over, or the node drains and `stand_by` releases the role. During a
-            // pause no node would get a released role.
+            // Only the lease has expired, or the node drains and `stand_by` releases the role.
+            // During a pause no node would get a released role.
             continue;
         }
         give_back(&manager, &name, held.epoch()).await;
@@ -421,7 +421,7 @@ async fn create(manager: &ClusterNetworkManager, name: &str) -> std::result::Res
     let role = manager.role(name);
     loop {
         let voters = manager.status().await?.voters;
-        // A node that knows no voters tries, so that the log says what it waits for.
+        // A node that knows no voters tries, so that the logged error explains the wait.
         if voters.contains(manager.me().node) || voters.now().is_empty() {
             match role
                 .create_with(Placement::Voter, |it| it.exclusive = true)
@@ -438,7 +438,7 @@ async fn create(manager: &ClusterNetworkManager, name: &str) -> std::result::Res
     }
 }
 
-/// Gives back a role whose program does not run. Returns only when the epoch is over or the node
+/// Gives back a role whose program does not run. Returns only when the epoch has ended or the node
 /// has stopped: an attempt that failed may still take effect, so the program must not start again.
 async fn give_back(manager: &ClusterNetworkManager, name: &str, epoch: Epoch) {
     let role = manager.role(name);
@@ -471,9 +471,9 @@ fn own_epoch(manager: &ClusterNetworkManager, role: &RoleHandle) -> Option<Epoch
 /// Why a program must stop.
 #[derive(Clone, Copy, PartialEq)]
 enum End {
-    /// It does not start.
+    /// The program failed to start.
     Failed,
-    /// The role is another node's, its lease is over, or it is to be given back.
+    /// Another node holds the role, its lease has expired, or it must be released.
     Lost,
     /// The node has not reached a majority for so long that the role will be lost.
     CutOff,
@@ -494,8 +494,8 @@ async fn start(hooks: &Hooks, role: &str, epoch: &str, child: &mut Option<Child>
 }
 
 /// Kills a command `acquired` that still runs, and returns when it has ended. Its children die with
-/// it: one of them could start the program after `lost`. What a command that has ended left behind
-/// is the program, and `lost` stops that.
+/// it: one of them could start the program after `lost`. Any process that a finished command left
+/// behind is the program, and `lost` stops it.
 async fn cancel(mut child: Child, hooks: &Hooks, role: &str, epoch: &str) {
     if let Ok(Some(_)) = child.try_wait() {
         return;
@@ -507,7 +507,7 @@ async fn cancel(mut child: Child, hooks: &Hooks, role: &str, epoch: &str) {
         );
     }
     if timeout(hooks.stops_within / 4, child.wait()).await.is_err() {
-        // It hangs in the kernel or is another user's. The program cannot wait for that.
+        // It hangs in the kernel or is another user's. Stopping the program cannot wait for it.
         stop(hooks, role, epoch).await;
         let _has_ended = child.wait().await;
     }
@@ -543,7 +543,7 @@ async fn stop_unless(hooks: &Hooks, role: &str, epoch: &str, gives_up: impl Fn()
     }
 }
 
-/// Gives back roles that this node has no commands for. Returns when the node halts, and why.
+/// Gives back roles that this node has no commands for. Returns the reason when the node halts.
 async fn give_back_others(
     manager: ClusterNetworkManager,
     mut events: Events,
@@ -576,8 +576,8 @@ async fn decline(manager: ClusterNetworkManager, name: String) {
         if let Err(error) = manager.role(&name).report(never).await {
             say(Log::Stderr, &format!("{name}: {error}"));
         }
-        // The leader has heard of it by then. The pause grows, because a role that is placed on the
-        // leader comes back at once.
+        // The leader has received the report by then. The pause grows, because a role that is
+        // placed on the leader comes back at once.
         let _is_lost = timeout(pause, held.lost()).await;
         pause = (pause * 2).min(AGAIN * 16);
         give_back(&manager, &name, held.epoch()).await;
@@ -598,8 +598,8 @@ async fn call(hooks: &Hooks, words: &[String], role: &str, epoch: &str) -> bool 
     has_succeeded(&command, role, status)
 }
 
-/// A command that is given up ends with its children. Those of `lost` would stop the program's
-/// next run.
+/// Kills an abandoned command with its children. The children of `lost` would otherwise stop the
+/// program's next run.
 struct KillGroupOnDrop(Child);
 
 impl Drop for KillGroupOnDrop {

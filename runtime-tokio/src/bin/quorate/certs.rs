@@ -8,9 +8,9 @@
 //!     ca.pem  node.pem  node.key
 //! ```
 //!
-//! A certificate's name is `<holder>.<cluster>.quorate`. The holder says of which kind it is: `ca`,
-//! `n1` for a node, `operator-anna`, `client-billing`. The same word names its directory and stands
-//! on the command line.
+//! A certificate's name is `<holder>.<cluster>.quorate`. The holder shows its kind: `ca`, `n1` for
+//! a node, `operator-anna`, `client-billing`. The same word names its directory and is used on the
+//! command line.
 //!
 //! Nothing that exists is overwritten, except certificates by `renew`. That keeps the keys: only
 //! `node.pem` has to be copied to the hosts again, and it is no secret. A replaced certificate is
@@ -42,7 +42,7 @@ use crate::output::{Format, Report};
 const CA_KEY_FILE: &str = "ca.key";
 /// The holder in the CA's own name.
 const CA: &str = "ca";
-/// How the file of a certificate that `renew` has replaced begins.
+/// The file name prefix of a certificate that `renew` has replaced.
 const REPLACED: &str = "replaced-";
 const CA_DAYS: u32 = 3650;
 /// The maximum number of initial voters. Further nodes only join: more voters slow every write.
@@ -73,7 +73,7 @@ enum Command {
         #[command(flatten)]
         validity: Validity,
     },
-    /// Make the same for further nodes, which join the cluster, for operators and for clients.
+    /// Make directories for operators, clients and further nodes, which join the cluster.
     Add {
         /// A new node, such as `n4`, operator, such as `operator-anna`, or client, such as
         /// `client-billing`. Never use the number of an earlier node again.
@@ -84,7 +84,7 @@ enum Command {
     },
     /// Replace certificates by new ones for the same names and keys.
     Renew {
-        /// Whose, such as `n1`; all if none is named.
+        /// The holders to renew, such as `n1`. Default: all.
         #[arg(value_name = "HOLDER", value_parser = holder)]
         holders: Vec<Holder>,
         #[command(flatten)]
@@ -96,7 +96,7 @@ enum Command {
 
 #[derive(Args)]
 struct Validity {
-    /// How long the certificates are valid. Nodes warn 30 days before theirs ends.
+    /// How long the certificates are valid. Nodes warn 30 days before theirs expires.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36500))]
     days: u32,
 }
@@ -158,9 +158,7 @@ fn new(out: &Path, cluster: &ClusterId, nodes: u64, days: u32) -> Result<String>
         // `add` cannot finish this: its nodes do not bootstrap.
         make_home(out, &authority, &Holder::Node(*node), config, days).map_err(|error| {
             let out = out.display();
-            format!(
-                "{error}\nDelete the CA and the nodes that this has made in {out}, and repeat it"
-            )
+            format!("{error}\nDelete the CA and the nodes just created in {out}, and run it again")
         })?;
     }
     Ok(format!(
@@ -225,10 +223,10 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
         renewed.push(file);
     }
     if renewed.is_empty() {
-        return Err(format!("nobody has a directory in {}", out.display()).into());
+        return Err(format!("no holder has a directory in {}", out.display()).into());
     }
     Ok(format!(
-        "{}: copy each over the old one; the keys are the same. A running node takes it within \
+        "{}: copy each over the old one; the keys are the same. A running node loads it within \
          seconds.\n{notes}",
         list(renewed.into_iter())
     ))
@@ -307,9 +305,9 @@ fn describe(text: &mut String, file: &Path, certificate: &Certificate) -> Result
             Ok(Holder::Node(node)) => format!("node {} of the cluster {cluster}", node.0),
             Ok(Holder::Operator(name)) => format!("operator {name} of the cluster {cluster}"),
             Ok(Holder::Client(name)) => format!("client {name} of the cluster {cluster}"),
-            Ok(_) | Err(_) => "not of this command's making".into(),
+            Ok(_) | Err(_) => "not made by `quorate certs`".into(),
         },
-        None => "not of this command's making".into(),
+        None => "not made by `quorate certs`".into(),
     };
     let until = certificate.valid_until;
     let days = |span: Duration| span.as_secs() / DAY.as_secs();
@@ -317,9 +315,12 @@ fn describe(text: &mut String, file: &Path, certificate: &Certificate) -> Result
         Ok(left) => format!("{} days left", days(left)),
         // TLS does not check the dates of a trust anchor.
         Err(over) if name.starts_with(&format!("{CA}.")) => {
-            format!("over for {} days", days(over.duration()))
+            format!("expired {} days ago", days(over.duration()))
         }
-        Err(over) => format!("over for {} days; peers refuse it", days(over.duration())),
+        Err(over) => format!(
+            "expired {} days ago; peers refuse it",
+            days(over.duration())
+        ),
     };
     let date = |moment: SystemTime| -> Result<String> {
         let moment = date_time_ymd(1970, 1, 1) + moment.duration_since(UNIX_EPOCH)?;
@@ -348,7 +349,7 @@ fn describe(text: &mut String, file: &Path, certificate: &Certificate) -> Result
 /// Signs the certificates of one cluster.
 struct Authority {
     cluster: ClusterId,
-    /// `ca.pem`. Behind the CA that signs there may be others that nodes trust as well.
+    /// `ca.pem`. After the signing CA it may list other CAs that nodes also trust.
     pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -385,8 +386,9 @@ impl Authority {
         })
     }
 
-    /// What the CA's certificate says. The name is in it twice: as that of the issuer, which the
-    /// certificates it signs repeat, and where [`Certificate`] finds it.
+    /// The parameters of the CA's certificate. The name appears twice: as the common name, which
+    /// signed certificates repeat as their issuer, and as the DNS name, which [`Certificate`]
+    /// reads.
     fn params(cluster: &ClusterId) -> Result<CertificateParams> {
         let mut params = named(CA, cluster, CA_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -461,14 +463,14 @@ fn refuse_existing(out: &Path, holders: &[Holder]) -> Result<()> {
         None => Ok(()),
         Some(home) => Err(format!(
             "{} exists already and is not overwritten; `quorate certs renew` makes new \
-             certificates for those who have one",
+             certificates for existing holders",
             home.display()
         )
         .into()),
     }
 }
 
-/// A new file; a secret one is readable by its owner alone from the first moment on.
+/// Creates a new file. A secret one is readable only by its owner from the start.
 pub(crate) fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -> Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
@@ -515,7 +517,7 @@ fn names_in(directory: &Path) -> Result<BTreeSet<String>> {
     Ok(names)
 }
 
-/// A holder as its certificate and its directory write it: `n4`.
+/// Parses a holder as it appears in its certificate and directory name: `n4`.
 fn holder(text: &str) -> std::result::Result<Holder, HolderError> {
     text.parse()
 }

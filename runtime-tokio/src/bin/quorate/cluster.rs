@@ -1,4 +1,4 @@
-//! What an operator asks of a running cluster, through any of its nodes.
+//! The subcommands that inspect or change a running cluster through any of its nodes.
 
 use std::fmt::Write as _;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -23,13 +23,13 @@ use crate::output::{Report, Result};
 
 /// A node whose disk hangs reports that within this time of the write.
 const STALL_NOTICED: Duration = STALL_TIMEOUT.saturating_add(Duration::from_millis(100));
-/// The nodes that are asked concurrently, so that the timeouts of silent ones overlap.
+/// How many nodes are queried concurrently, so that the timeouts of silent ones overlap.
 const ASKED_AT_ONCE: usize = 32;
 
-/// Whom to ask, and as whom.
+/// The node to connect to, and the certificate to connect with.
 #[derive(Args, Clone)]
 pub(crate) struct Target {
-    /// Where a node of the cluster listens, such as 10.0.0.1:7000. If a host name has several
+    /// The address of a node of the cluster, such as 10.0.0.1:7000. If a host name has several
     /// addresses, a node that has a quorum is preferred.
     #[arg(value_parser = resolve)]
     node: Resolved,
@@ -49,7 +49,7 @@ pub(crate) struct Members {
     /// Remove a node, alive or dead, such as n3. It stays out until it is added again.
     #[arg(long, value_name = "NODE", value_parser = node)]
     remove: Option<NodeId>,
-    /// Remove it even if it says that the other voters reach each other only through it.
+    /// Remove the node even if it reports that the other voters reach each other only through it.
     #[arg(long, requires = "remove")]
     force: bool,
     /// How long to wait for a change to take effect.
@@ -76,7 +76,7 @@ pub(crate) enum Leader {
     Transfer {
         #[command(flatten)]
         target: Target,
-        /// The new leader; without this, the voter that is best prepared.
+        /// The new leader; by default the voter that is best prepared.
         #[arg(long, value_name = "NODE", value_parser = node)]
         to: Option<NodeId>,
     },
@@ -89,13 +89,13 @@ pub(crate) struct Drain {
     /// The node to drain, such as n3.
     #[arg(value_name = "DRAINED", value_parser = node)]
     drained: NodeId,
-    /// Let it lead and hold roles again. A restart does that, too.
+    /// End the drain: let the node lead and hold roles again. A restart does that, too.
     #[arg(long)]
     end: bool,
     /// Drain it even during a pause, in which no other node gets its roles.
     #[arg(long)]
     force: bool,
-    /// How long it may take.
+    /// How long to wait for the drain to finish.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "1m")]
     timeout: Duration,
 }
@@ -104,10 +104,10 @@ pub(crate) struct Drain {
 pub(crate) struct Pause {
     #[command(flatten)]
     target: Target,
-    /// For how long, such as 10m.
+    /// How long the pause lasts, such as 10m.
     #[arg(long = "for", value_name = "TIME", value_parser = duration, default_value = "10m")]
     lasts: Duration,
-    /// End the pause with this number before its time.
+    /// End the pause with this number early.
     #[arg(long, value_name = "PAUSE")]
     end: Option<u64>,
 }
@@ -116,7 +116,7 @@ pub(crate) struct Pause {
 pub(crate) struct LevelOptions {
     #[command(flatten)]
     target: Target,
-    /// Use what comes with this level, for good. Every node must run a build that knows it.
+    /// Enable the features of this level permanently. Every node must run a build that supports it.
     #[arg(long, value_name = "LEVEL")]
     raise: Option<u8>,
 }
@@ -180,7 +180,8 @@ impl Target {
         Ok(Client::connect(&identity, addresses).await?)
     }
 
-    /// What a member says of itself. Another node may have taken the address of a dead member.
+    /// Fetches a member's own status page. Another node may have taken the address of a dead
+    /// member.
     async fn page_of(&self, member: &Member) -> Result<Value> {
         let asked = async {
             let client = self.connect_to([member.address]).await?;
@@ -194,7 +195,7 @@ impl Target {
         Ok(page)
     }
 
-    /// What each node says of itself, or why it says nothing.
+    /// One row per node: the section `about` of its status page, or the error.
     async fn ask_each(&self, about: &'static str) -> Result<Vec<Value>> {
         let mut members = self.connect().await?.members().await?;
         members.retain(|it| it.state != State::Left);
@@ -326,9 +327,7 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
     if let Some(node) = options.remove {
         let members = client.members().await?;
         if members.iter().all(|it| it.node != node) {
-            eprintln!(
-                "quorate: {node} is unknown, and is removed all the same; `--add` undoes that"
-            );
+            eprintln!("quorate: {node} is unknown, and is removed anyway; `--add` undoes that");
         }
         if let Some(member) = members
             .iter()
@@ -345,8 +344,8 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
         }
         let is_other = |it: &&Member| it.node != node && it.state == State::Alive;
         let others = Vec::from_iter(members.iter().filter(is_other).map(|it| it.address));
-        // The others cut it off, so it may never learn that its vote is gone. But it may be the
-        // only node that can be reached, as through a tunnel.
+        // The other nodes disconnect it, so it may never learn that it has lost its vote. But it
+        // may be the only node that can be reached, as through a tunnel.
         if client.status().await?.me.node == node
             && let Ok(other) = options.target.connect_to(others).await
         {
@@ -416,7 +415,7 @@ pub(crate) async fn links(target: &Target) -> Result<Report> {
 
 pub(crate) async fn leader(Leader::Transfer { target, to }: &Leader) -> Result<Report> {
     let leader = target.connect().await?.transfer_leadership(*to).await?;
-    let text = format!("{leader} campaigns with the vote of the leader before\n");
+    let text = format!("{leader} campaigns with the vote of the previous leader\n");
     let value = json!({ "leader": leader.to_string() });
     Ok(Report { text, value })
 }
@@ -467,11 +466,11 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     }
     // If this fails, nothing has changed yet.
     let itself = options.target.connect_to([member.address]).await?;
-    let goes_on =
-        "goes on draining until it restarts: repeat the command, or end the drain with `--end`";
+    let keeps_draining =
+        "keeps draining until it restarts: repeat the command, or end the drain with `--end`";
     let in_doubt = |error: Box<dyn std::error::Error>| {
         if (error.downcast_ref()).is_some_and(CallError::may_have_happened) {
-            format!("{drained} may be draining: {error}. If so, it {goes_on}").into()
+            format!("{drained} may be draining: {error}. If so, it {keeps_draining}").into()
         } else {
             error
         }
@@ -503,11 +502,11 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let late = |_| {
         format!(
             "{drained} still leads, holds roles or sessions, has requests to answer or \
-             transactions to finish, or does not follow the log; it goes on draining"
+             transactions to finish, or does not follow the log; it keeps draining"
         )
     };
     let unchecked = |error: &dyn std::error::Error| {
-        format!("cannot check whether {drained} may stop: {error}. It {goes_on}")
+        format!("cannot check whether {drained} may stop: {error}. It {keeps_draining}")
     };
     let after = timeout(options.timeout, handed_over).await.map_err(late)?;
     let after = after.map_err(|it| unchecked(&*it))?;
@@ -670,7 +669,7 @@ pub(crate) async fn decide(client: &Client, command: control::Command) -> Result
     // Nothing is proposed yet, so callers must not take these errors for "may have happened".
     let status = client.status().await.map_err(|it| it.to_string())?;
     let members = client.members().await.map_err(|it| it.to_string())?;
-    // The leader would take the command, but a node that has left could never show its effect.
+    // The leader would accept the command, but a node that has left could never show its effect.
     let has_left = |it: &Member| it.node == status.me.node && it.state == State::Left;
     if status.role != Role::Leader && members.iter().any(has_left) {
         return Err(format!("{} has left the cluster: ask another node", status.me.node).into());

@@ -1,4 +1,4 @@
-//! `quorate config`: what a node would make of its home directory.
+//! `quorate config`: checks or shows the configuration in a node's home directory.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ pub(crate) struct Options {
 enum Command {
     /// Report all problems of the configuration and the certificate, and start nothing.
     Check,
-    /// Show the settings in force, as `quorate.toml` could state them; without [identity], [http],
+    /// Show the effective settings in the format of `quorate.toml`, except [identity], [http],
     /// [discovery] and [recorder].
     Show,
 }

@@ -1,4 +1,4 @@
-//! `quorate events` and `quorate restart`: what happens, while it happens.
+//! `quorate events` and `quorate restart`: the subcommands that report progress live.
 
 use std::cmp::Ordering;
 use std::io::Write;
@@ -24,7 +24,7 @@ const SILENCE_MIN: Duration = Duration::from_secs(30);
 pub(crate) struct Events {
     #[command(flatten)]
     target: Target,
-    /// Go on with what happens from now on, until Ctrl-C.
+    /// Keep printing new events until Ctrl-C.
     #[arg(short, long)]
     follow: bool,
 }
@@ -39,15 +39,15 @@ pub(crate) struct Restart {
     /// How long a restarted node must be healthy before the next one's turn.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "30s")]
     verify: Duration,
-    /// How long one node may take.
+    /// How long the restart of one node may take.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "2m")]
     timeout: Duration,
-    /// Restart no further node. One whose turn has come restarts.
+    /// Cancel the rolling restart. A node whose turn has begun still restarts.
     #[arg(long)]
     cancel: bool,
 }
 
-/// The time of day of what happened `ago_ms` milliseconds ago.
+/// The time of day `ago_ms` milliseconds ago.
 fn clock(ago_ms: u64) -> String {
     let now = SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -125,7 +125,7 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
         .iter()
         .find(|it| it.state == State::Suspect && is_meant(it.node));
     if let Some(suspect) = suspect {
-        return Err(format!("{} does not answer: see to it first", suspect.node).into());
+        return Err(format!("{} does not answer: fix that first", suspect.node).into());
     }
     let is_skipped = |it: &&Member| it.state == State::Dead && is_meant(it.node);
     let skipped = Vec::from_iter(members.iter().filter(is_skipped).map(|it| it.node.0));
@@ -156,7 +156,7 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
             let new = Vec::from_iter(announced.filter(|it| !addresses.contains(it)));
             addresses.extend(new);
         } else if answered_at.elapsed() > options.timeout.max(SILENCE_MIN) {
-            return Err("no node with a quorum answers; the restart may still go on".into());
+            return Err("no node with a quorum answers; the restart may continue".into());
         } else {
             addresses.rotate_left(1);
             let next = options.target.connect_to(addresses.clone()).await;

@@ -55,7 +55,7 @@ pub(crate) fn start() -> io::Result<Flush> {
     Ok(Flush(QUEUE.get_or_init(|| queue).clone()))
 }
 
-/// Writes a line, if that can be done.
+/// Queues a line, or drops it if the queue is full.
 pub(crate) fn say(mut to: Log, line: &str) {
     let _never_fails = to.write_all(format!("{line}\n").as_bytes());
 }

@@ -1,4 +1,4 @@
-//! `quorate`: what an operator does with a cluster from a terminal.
+//! `quorate`: the command line for operators.
 
 mod agent;
 mod certs;
@@ -21,35 +21,31 @@ use tokio::runtime::Builder;
 use crate::output::{Format, Report, Result};
 
 #[derive(Parser)]
-#[command(
-    name = "quorate",
-    version,
-    about = "The operator's side of a Quorate cluster."
-)]
+#[command(name = "quorate", version, about = "Operate a Quorate cluster.")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// How to print it.
+    /// The output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: Format,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show how a node stands: its leader, the quorum, the voters.
+    /// Show the status of a node: its leader, the quorum, the voters.
     Status(cluster::Target),
     /// Show the members, add one or remove one.
     Members(cluster::Members),
-    /// Change who votes.
+    /// Add or remove voters.
     Voters(cluster::Voters),
     /// Show how well the nodes reach each other.
     Links(cluster::Target),
-    /// Show what has happened lately, as one node saw it.
+    /// Show the recent events of one node.
     Events(events::Events),
     /// Make another voter the leader.
     #[command(subcommand)]
     Leader(cluster::Leader),
-    /// Take leadership and roles from a node before it is stopped.
+    /// Move leadership and roles away from a node before it is stopped.
     Drain(cluster::Drain),
     /// Restart the nodes one after the other, while the others serve.
     Restart(events::Restart),
@@ -57,17 +53,17 @@ enum Command {
     Pause(cluster::Pause),
     /// Show the feature level, or raise it: the last step of an upgrade.
     Level(cluster::LevelOptions),
-    /// Show how many sessions each node answers for.
+    /// Show how many sessions each node holds.
     Sessions(cluster::Target),
     /// Show which nodes have transactions in doubt.
     Transactions(cluster::Target),
-    /// Run a node that starts and stops other programs with the roles it holds.
+    /// Run a node that starts and stops other programs as it gains and loses roles.
     Agent(agent::Options),
     /// Write the replicated state of a running cluster into a file.
     Backup(recovery::BackupOptions),
-    /// Begin a cluster with the state of a backup.
+    /// Bootstrap a cluster from a backup.
     Restore(recovery::RestoreOptions),
-    /// Go on with one survivor after a majority of the voters is lost for good.
+    /// Recover the cluster from one survivor after a majority of the voters is permanently lost.
     Recover(recovery::RecoverOptions),
     /// Make, renew and show the certificates of nodes, operators and clients.
     Certs(certs::Options),
@@ -76,7 +72,7 @@ enum Command {
     /// Fetch the recordings of a node, for `cargo sim replay`.
     #[command(subcommand)]
     Recording(recording::Recording),
-    /// Print what makes a shell complete this command, such as `quorate completion bash`.
+    /// Print a shell completion script, such as `quorate completion bash`.
     Completion {
         /// The shell.
         shell: Shell,

@@ -1,4 +1,4 @@
-//! What commands print: text for people, JSON for scripts.
+//! The output of commands: text for people, JSON for scripts.
 
 use std::error::Error;
 
@@ -16,7 +16,7 @@ pub(crate) enum Format {
     Json,
 }
 
-/// What a command has to say.
+/// The output of a command, in both formats.
 pub(crate) struct Report {
     pub(crate) text: String,
     pub(crate) value: Value,
@@ -28,13 +28,13 @@ impl Report {
         Report { text, value }
     }
 
-    /// Nothing is left to say.
+    /// A report that prints nothing.
     pub(crate) fn silent() -> Report {
         let (text, value) = (String::new(), Value::Null);
         Report { text, value }
     }
 
-    /// Rows below their names. Each value of `rows` is an object.
+    /// A table with a header line. Each value of `rows` is an object.
     pub(crate) fn table(columns: &[&str], rows: Vec<Value>) -> Report {
         let cell = |row: &Value, column: &str| match (&row[column], row[column].as_str()) {
             (_, Some(text)) => text.to_owned(),

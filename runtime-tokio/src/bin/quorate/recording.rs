@@ -1,4 +1,4 @@
-//! `quorate recording`: brings what a node has recorded to where it can be replayed.
+//! `quorate recording`: lists a node's recordings, and downloads them for replay.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -19,7 +19,7 @@ pub(crate) enum Recording {
     Fetch {
         #[command(flatten)]
         target: Target,
-        /// Which one, as `list` names it; without this, the newest.
+        /// The recording, as `list` names it. Default: the newest.
         name: Option<String>,
         /// The directory to put it into.
         #[arg(long, value_name = "DIRECTORY", default_value = "recordings")]
@@ -27,7 +27,7 @@ pub(crate) enum Recording {
     },
 }
 
-/// Names and lengths.
+/// Returns the name and length of each recording.
 async fn list(client: &Client) -> Result<Vec<Value>> {
     let lines = String::from_utf8(client.page("/recordings").await?.to_vec())?;
     let entry = |line: &str| {
@@ -58,7 +58,7 @@ pub(crate) async fn run(options: &Recording) -> Result<Report> {
         .or(newest)
         .ok_or("the node has no recordings")?;
     if Path::new(&name).file_name() != Some(name.as_ref()) {
-        return Err(format!("{name:?} is no name of a recording").into());
+        return Err(format!("{name:?} is not the name of a recording").into());
     }
     // The first piece proves that the node has it.
     let mut piece = client.page(&format!("/recordings/{name}/0")).await?;
@@ -66,7 +66,7 @@ pub(crate) async fn run(options: &Recording) -> Result<Report> {
     let (path, part) = (out.join(&name), out.join(format!("{name}.part")));
     if path.exists() {
         return Err(format!(
-            "{} is there already; delete it to fetch what has been added",
+            "{} exists already; delete it to fetch the recording again",
             path.display()
         )
         .into());

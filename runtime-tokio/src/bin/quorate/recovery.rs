@@ -1,5 +1,5 @@
-//! `quorate backup`, `restore` and `recover`: what is left to do when a majority of the voters is
-//! lost for good. `docs/recovery.md` is the runbook.
+//! `quorate backup`, `restore` and `recover`: disaster recovery after a majority of the voters is
+//! permanently lost. `docs/recovery.md` is the runbook.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -20,7 +20,7 @@ use crate::{certs, cluster};
 const OTHERS: &str = "On each other node, move away the data directory and the files of states on \
                       disk, and delete `voters` from quorate.toml. Then start them, and let them \
                       join it.";
-/// Where the runbook says what to do with a state on disk that has entries which the log lacks.
+/// The runbook's section on a state on disk that has entries which the log lacks.
 const STATE_AHEAD: &str = "docs/recovery.md, \"A state on disk may be ahead of the log\"";
 
 #[derive(Args)]
@@ -34,10 +34,10 @@ pub(crate) struct BackupOptions {
 
 #[derive(Args)]
 pub(crate) struct RestoreOptions {
-    /// What `quorate backup` has written.
+    /// The file that `quorate backup` wrote.
     backup: PathBuf,
-    /// The home directory of the stopped node that begins the cluster, such as certs/n1. Default:
-    /// $QUORATE_HOME, or ./quorate.
+    /// The home directory of the stopped node that bootstraps the cluster, such as certs/n1.
+    /// Default: $QUORATE_HOME, or ./quorate.
     #[arg(long, value_name = "DIRECTORY")]
     home: Option<PathBuf>,
 }
@@ -48,7 +48,7 @@ pub(crate) struct RecoverOptions {
     /// nodes must be stopped.
     #[arg(required = true, value_name = "DIRECTORY")]
     homes: Vec<PathBuf>,
-    /// Do it. Without this, only say what would be done and what may be lost.
+    /// Perform the recovery. Without this, only show what would be done and what may be lost.
     #[arg(long)]
     yes: bool,
 }
@@ -156,7 +156,7 @@ fn refuse_mixed(survivors: &[&Survivor], best: &Survivor) -> Result<()> {
     .into())
 }
 
-/// What recovering from the best survivor means.
+/// Describes the consequences of recovering from the best survivor.
 fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
     let here: BTreeSet<NodeId> = survivors.iter().map(|it| it.node).collect();
     let majority = best.voters.tally(|node| Some(here.contains(&node)));
@@ -172,7 +172,7 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
     if majority == Verdict::Won {
         let here = list(here.iter());
         return Err(format!(
-            "{here} are a majority of the voters: start them, and the cluster goes on without a \
+            "{here} are a majority of the voters: start them, and the cluster continues without \
              loss"
         )
         .into());
@@ -202,7 +202,7 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
     writeln!(
         text,
         "{best} becomes the only voter of a new generation of the cluster. It refuses every other \
-         node until that comes with an empty data directory."
+         node until that node has an empty data directory."
     )?;
     if is_witness {
         writeln!(
@@ -242,7 +242,7 @@ fn refuse_root(home: &Path) -> Result<()> {
     }
 }
 
-/// A node that is not started here.
+/// A builder for a stopped node, used only to access its files.
 fn stopped(home: &Path) -> Builder {
     ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home)
 }

@@ -1,4 +1,4 @@
-//! Answers what operators and clients ask of the node itself, if they may.
+//! Authorizes and answers the requests of operators and clients to the node itself.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +27,7 @@ use crate::runtime::Runtime;
 const ANSWER_MAX: Duration = Duration::from_secs(32);
 /// Commands of one connection that may wait for their answers.
 const COMMANDS_MAX: usize = 64;
-/// About what the task of a command takes, beside the command.
+/// Approximate memory of a command's task, without the command.
 const TASK_BYTES: usize = 4096;
 /// An older view means that the driver hangs, which the caller should notice.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ pub(in crate::link) fn serve<S: Runtime>(
         let _connection_gone = reply.refuse(&Answered::Forbidden(reason.to_string()));
         return context.refuse(connection.address(), reason);
     }
-    // The request is of a later version. Dropping the reply says that there is no answer.
+    // The request is of a later version. Dropping the reply signals that there is no answer.
     let Some(asked) = asked else {
         return;
     };
@@ -86,7 +86,7 @@ pub(in crate::link) fn serve<S: Runtime>(
     });
 }
 
-/// What an operator or a client asks of the node or of its host's replicated state.
+/// A request of an operator or a client to the node or to its host's replicated state.
 enum ExternalRequest {
     Command(Command),
     State(serving::Request),
@@ -125,7 +125,7 @@ impl ExternalRequest {
         }
     }
 
-    /// The bytes of the answer; none when the node is over.
+    /// The bytes of the answer; `None` if the node has stopped.
     async fn answer<S: Runtime>(
         self,
         context: Arc<NodeContext<S>>,

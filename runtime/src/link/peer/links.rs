@@ -1,4 +1,4 @@
-//! The connections to a peer: which are open, which carries the session, what they have counted.
+//! The connections to a peer: the open ones, the carrier of the session, and their counters.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -22,7 +22,7 @@ impl Peer {
     pub(crate) fn add(&self, connection: Arc<SecureLink>, address: SocketAddr) {
         let mut links = self.links();
         links.open.push(connection);
-        // Under the lock, so that the session hears of its connections in their order.
+        // Under the lock, so that the session learns of its connections in order.
         let mut state = self.lock();
         state.traffic.on_connected(self.now(), address);
         self.submitted(state);
@@ -72,7 +72,7 @@ impl Peer {
         connections.find(|it| it.lock().link.carries(&self.lock().traffic.session))
     }
 
-    /// A connection ends: another one carries on, if there is one.
+    /// A connection ends: another one takes over the session, if there is one.
     pub(crate) fn release(&self, ending: &SecureLink) {
         ending.lock().link.release(&mut self.lock().traffic.session);
         ending.ending.notify(usize::MAX);

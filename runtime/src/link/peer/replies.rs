@@ -9,8 +9,8 @@ use crate::link::requests::{Answered, Waiter};
 
 impl Peer {
     /// Whether replies count against the requester's quota. The session's queues and its congestion
-    /// window bound the others. But `Critical` has no such window, and an operator or a client has
-    /// as many sessions as connections.
+    /// window bound the replies without a quota. But `Critical` has no such window, and an operator
+    /// or a client has as many sessions as connections.
     fn has_quota(&self, priority: Priority) -> bool {
         priority == Priority::Critical || self.external.is_some()
     }
@@ -24,8 +24,8 @@ impl Peer {
     /// Sends the answer to a request of the other host, as soon as there is room for it.
     ///
     /// # Errors
-    /// [`SubmitError::Closed`] when the session of that generation is over, and
-    /// [`SubmitError::Full`] when too much waits.
+    /// [`SubmitError::Closed`] when the session of that generation has ended, and
+    /// [`SubmitError::Full`] when too many replies wait.
     pub(crate) fn send_reply(
         &self,
         generation: SessionGeneration,

@@ -1,9 +1,9 @@
 //! The wakers of the senders that wait for room in a class, in the order of their turns.
 //!
 //! Each write to the socket makes room for a few messages, while thousands of senders may wait. So
-//! it wakes only the first few, and each sender that leaves the line wakes one more. That goes on
-//! until the room is used up. Those few may be too long to fit, or no longer be polled, so a timer
-//! of `Traffic` also wakes all.
+//! it wakes only the first few, and each sender that leaves the line wakes one more. That continues
+//! until the room is used up. The first senders may have messages that do not fit, or may no longer
+//! be polled, so a timer of `Traffic` also wakes all senders.
 
 use std::collections::BTreeMap;
 use std::iter::from_fn;

@@ -12,7 +12,7 @@ use super::Peer;
 /// Names a stream, among those that were opened in its direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StreamId {
-    /// The session it belongs to: in another one its number is another stream's.
+    /// The session it belongs to: other sessions reuse its number.
     pub(crate) generation: SessionGeneration,
     pub(crate) number: u16,
 }
@@ -70,8 +70,8 @@ impl Peer {
 
     /// Refuses a stream that the host has dropped. Returns the credit for the pieces in `unread`
     /// and for the partly read piece, `cost`. A stream that has ended with nothing unread is left
-    /// alone, because its number may already belong to another stream. So is one that the host
-    /// `has_begun` and has read as far as it has arrived.
+    /// alone, because its number may already belong to another stream. A stream is also left alone
+    /// if the host `has_begun` it and has read every byte received so far.
     pub(crate) fn refuse_stream(
         &self,
         stream: StreamId,
@@ -91,7 +91,7 @@ impl Peer {
             }
         }
         if (is_over || has_begun) && cost_unread == 0 {
-            // The host may know that it has all. Only further bytes are refused.
+            // The host may know that it has read everything. Only further bytes are refused.
             unread.close();
             return;
         }

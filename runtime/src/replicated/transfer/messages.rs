@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::replicated::slot::lock;
 
-/// First byte of such a message, among those of the services.
+/// The first byte of these messages, which distinguishes them from those of other services.
 pub(crate) const STATES: u8 = 2;
-/// Parts that a node asks for before it has the first of them.
+/// How many parts a node requests ahead.
 pub(super) const PARTS_IN_FLIGHT: usize = 4;
-/// States that a node gives to others at a time.
+/// The maximum number of concurrent outgoing transfers.
 const GIVEN_MAX: usize = 4;
 
-/// What nodes tell each other about large states.
+/// A message between nodes about a large state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Message {
     Ask { ticket: u64, request: Request },
@@ -28,14 +28,14 @@ pub(super) enum Message {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Hold everything that was acknowledged before this, durably.
+    /// Make every command durable that was acknowledged before this request.
     Hold { machine: MachineName },
-    /// Give me the state as of this entry or later.
+    /// Open the state for transfer, as of this entry or later.
     Open {
         machine: MachineName,
         index: LogIndex,
     },
-    /// The next part of what you have opened.
+    /// Send the next part of the opened state.
     Next,
 }
 
@@ -48,18 +48,18 @@ pub(super) enum Answer {
         bytes: Payload,
         sum: u32,
     },
-    /// Not here, or not now.
+    /// This node does not have the state, or cannot serve the request now.
     No,
-    /// This node fetches the state itself.
+    /// This node is still fetching the state itself.
     Fetching,
     /// This node lacks the state, and its disk cannot store it.
     CannotStore,
 }
 
-/// What a transfer consists of: the head, then the state, in parts.
+/// The layout of a transfer: the head, then the state, in parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Size {
-    /// The state holds the log up to here.
+    /// The last entry that the state includes.
     pub(super) index: LogIndex,
     /// Bytes of the head.
     pub(super) head: u64,
@@ -69,12 +69,12 @@ pub(super) struct Size {
     pub(super) part: u32,
 }
 
-/// What is under way between this node and others.
+/// The requests and transfers in progress between this node and its peers.
 #[derive(Default)]
 pub(crate) struct Transfers {
-    /// Who waits for the answer of which node.
+    /// Unanswered requests by ticket, each with the node that was asked.
     asked: Mutex<BTreeMap<u64, (NodeId, oneshot::Sender<Answer>)>>,
-    /// What this node does for which other one. The channel takes the tickets of requests for
+    /// The jobs that this node runs for each peer. The channel carries the tickets of requests for
     /// parts, and closes when the work ends.
     served: Mutex<BTreeMap<(NodeId, Job), Sender<u64>>>,
     /// The nodes that this one fetches a state from.
@@ -116,7 +116,7 @@ impl Transfers {
         }
     }
 
-    /// Begins to serve a node, until the receiver is dropped; `None` if that is too much (I3).
+    /// Begins to serve a node, until the receiver is dropped; `None` if that exceeds a limit (I3).
     pub(super) fn begin(&self, from: NodeId, job: Job) -> Option<Receiver<u64>> {
         let mut served = lock(&self.served);
         served.retain(|_, next| !next.is_closed());
@@ -138,7 +138,7 @@ impl Transfers {
         is_free.then(|| Fetch(self, node))
     }
 
-    /// Whether somebody serves this request for a part.
+    /// Passes a request for a part to its transfer. Returns whether the transfer accepted it.
     pub(super) fn on_next(&self, from: NodeId, ticket: u64) -> bool {
         let served = lock(&self.served);
         let next = served.get(&(from, Job::Give));

@@ -111,7 +111,7 @@ pub(super) struct Knowledge {
     pub(super) role: (RoleName, Epoch),
     /// The state machine that hosts replicate.
     pub(super) machine: MachineName,
-    /// A client and its request that it has read in the log.
+    /// The client id and request id of an entry that it has read in the log.
     pub(super) request: (ClientId, RequestId),
     /// An unused request id of its own.
     pub(super) own_request: (ClientId, RequestId),

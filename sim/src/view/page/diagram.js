@@ -13,7 +13,7 @@ const box = { left: 74, right: 14, axis: 24, faults: 44, lane: 24, pitch: 72, sc
 function layout() {
   box.width = Math.max(360, diagram.parentElement.clientWidth - 28);
   const room = Math.max(300, window.innerHeight - 330 - box.axis - box.faults - box.clients);
-  // Many nodes share the window: their lanes get thin and lose their small print.
+  // With many nodes, lanes get thin and drop their small labels.
   box.pitch = Math.min(96, Math.max(run.nodes > 12 ? 15 : 46, room / run.nodes));
   box.scale = Math.min(1, box.pitch / 46);
   box.dense = box.scale < 0.8;
@@ -88,7 +88,7 @@ function drawAxis() {
   }
 }
 
-// What is cut between two lanes that are neighbours: hatched, both ways more than one.
+// Hatches the cuts between adjacent lanes. A two-way cut is more prominent than a one-way cut.
 function drawGaps() {
   const n = run.nodes;
   const plot = el(diagram, "g", { "clip-path": "url(#plot)" });
@@ -113,7 +113,7 @@ function drawGaps() {
   }
 }
 
-// Neighbouring items of one value, as one.
+// Merges adjacent items that have the same value.
 function runs(items, valueOf) {
   const parts = [];
   for (const item of items) {
@@ -164,7 +164,7 @@ function drawStretch(plot, part, y) {
   const words = ["down", "unrecorded"].includes(part.look) ? [part.look]
     : part.look === "follower" ? ["follower · term " + part.term, "t" + part.term]
     : [part.look + " · term " + part.term, "t" + part.term];
-  // A mark may stand where a stretch begins.
+  // Leave room for a mark at the start of a segment.
   const indent = at[0] > box.left + 1 ? 11 : 7;
   const fits = words.find((word) => width > word.length * 5.6 + indent + 5);
   if (!fits || height < 12 || part.paused || box.dense) return;
@@ -187,7 +187,7 @@ function drawSides(plot, node, y) {
   }
 }
 
-// Flags over the lanes, in two rows; a flag without room keeps its line and loses its words.
+// Flags over the lanes, in two rows; a flag without room keeps its line but has no label.
 function drawFaults() {
   const free = [box.left, box.left];
   const told = run.events.filter((e) => (e.kind === "fault" || e.kind === "heal") && inView(e.at));
@@ -259,7 +259,7 @@ function drawCommits(g) {
   });
 }
 
-// What the clients were told: the gaps in it are what an outage costs.
+// The answers to client writes. A gap between them shows an outage.
 function drawClients() {
   const y = box.bottom + 8;
   el(diagram, "text", { class: "nodename", x: 4, y: y + 10, style: "font-size:12px" }, "clients");
@@ -324,7 +324,7 @@ function fit(label, most) {
   return label.getComputedTextLength();
 }
 
-// The whole run: who led, what was cut, and the frame of what is shown below.
+// The overview of the whole run: leaders, cuts, and a frame around the range shown below.
 function drawOverview() {
   const map = byId("overview");
   const width = Math.max(300, map.clientWidth || 1000);

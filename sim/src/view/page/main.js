@@ -1,4 +1,4 @@
-// What the reader does: choose a moment, step, zoom, pan; and the address that says where one is.
+// User input: selecting a time, stepping, zooming and panning; and the URL of the selection.
 const MINIMUM = 200;
 
 function select(t, node = cursor.node) {
@@ -7,7 +7,7 @@ function select(t, node = cursor.node) {
   const margin = span() * 0.08;
   if (cursor.t < view.from + margin || cursor.t > view.to - margin) {
     const from = cursor.t < view.from + margin ? cursor.t - span() * 0.3 : cursor.t - span() * 0.7;
-    // Near the edge a frame of the whole run may stay as it is.
+    // Scroll only if the cursor has left the view.
     if (!inView(cursor.t)) show(from, from + span());
   }
   const link = "#t=" + stamp(cursor.t)
@@ -31,7 +31,7 @@ function show(from, to) {
   view.to = view.from + length;
 }
 
-// With a little air, so that marks at the ends are whole.
+// Adds a small margin, so that marks at the ends are not clipped.
 function showAll() {
   show(-run.end * 0.012, run.end * 1.012);
 }
@@ -58,7 +58,7 @@ function step(direction) {
   const at = lastAt(steps, t);
   const next = direction > 0 ? at + 1 : steps[at] === t ? at - 1 : at;
   if (next < 0 || next >= steps.length) return;
-  // One follows what happens: the lane of the event is chosen only if no lane was.
+  // Select the lane of the event only if no lane is selected yet.
   const event = run.events.find((e) => e.at === steps[next] && e.node);
   select(steps[next], cursor.node || (event ? event.node : 0));
 }
@@ -178,7 +178,7 @@ const KEY = [
     + '<path class="markline" d="M11 4.6 L16.2 8 L11 11.4 Z"/>'],
   ["recording ends", '<circle class="mark stop" cx="13" cy="8" r="7"/>'
     + '<path class="markline" d="M10.6 5.6 h4.8 v4.8 h-4.8 Z"/>'],
-  ["suspects / holds dead", '<circle class="mark suspect" cx="8" cy="8" r="3.6"/>'
+  ["suspects / declares dead", '<circle class="mark suspect" cx="8" cy="8" r="3.6"/>'
     + '<circle class="mark died" cx="18" cy="8" r="3.6"/>'],
   ["role granted", '<path class="grant" d="M13 3 l5 5 l-5 5 l-5 -5 z"/>'],
   ["election", '<path class="message election" d="M1 13 L25 3"/>'],
@@ -212,7 +212,7 @@ function drawWords() {
     verdict.append(DATA.unmet.join("; "));
   } else if (!DATA.checked) {
     verdict.className = "plain";
-    verdict.textContent = "Recordings of real nodes; no checker watched them";
+    verdict.textContent = "Recordings of real nodes; no checkers ran on them";
   } else {
     verdict.textContent = "No property violated";
   }
@@ -235,7 +235,7 @@ if (!fromAddress()) {
   refresh();
 }
 addEventListener("hashchange", fromAddress);
-// Within the playground, which follows what is chosen here.
+// When embedded in the playground, follow the selection made there.
 addEventListener("message", ({ source, data }) => {
   if (source === parent && parent !== window) select(data.t, laneOf(data.node));
 });

@@ -1,8 +1,8 @@
-// Which messages are drawn, and how. Far out only the votes, near everything told;
-// routine (heartbeats, probes, acknowledgements) close up, of a selected node, or on request.
+// Which messages are drawn, and how. Zoomed far out, only votes are drawn. Routine messages
+// (heartbeats, probes, acknowledgements) are drawn close up, for a selected node, or on request.
 const ARROWS_MAX = 300;
 const FAR = 5e6, NEAR = 400e3, AROUND = 60e3;
-const UNREAD = { "-1": "not delivered", "-2": "under way at the end", "-3": "receiver unrecorded" };
+const UNREAD = { "-1": "not delivered", "-2": "in flight at the end", "-3": "receiver unrecorded" };
 
 function chosenMessages() {
   const focus = cursor.t !== null && inView(cursor.t) ? cursor.t
@@ -37,11 +37,13 @@ function drawMessages() {
     ? `${count(shown.length)} of ${count(wanted)} messages drawn, those nearest the cursor`
     : `${count(shown.length)} messages drawn`;
   if (visible > wanted) {
-    told += `; ${count(visible - wanted)} more fold away (`
+    told += `; ${count(visible - wanted)} more are hidden (`
       + (far ? "zoom in, or m for routine ones)" : "zoom in, or press m)");
   }
-  if (DATA.left_out) told += `. This page leaves out ${count(DATA.left_out)} messages for its size`;
-  if (DATA.events_left_out) told += `. ${count(DATA.events_left_out)} events are left out`;
+  if (DATA.left_out) {
+    told += `. ${count(DATA.left_out)} messages are omitted to limit the page's size`;
+  }
+  if (DATA.events_left_out) told += `. ${count(DATA.events_left_out)} events are omitted`;
   return told + ".";
 }
 

@@ -1,4 +1,4 @@
-// The run: what the data mean, without any drawing. Moments are microseconds.
+// The model of the run, without any drawing. Times are in microseconds.
 const DATA = JSON.parse(document.getElementById("data").textContent);
 
 const run = (() => {
@@ -20,7 +20,7 @@ const run = (() => {
     const { at, checker, what } = DATA.violation;
     events.push({ at, node: 0, kind: "violation", text: checker + ": " + what, order: 1e9 });
   }
-  // A fault is told before what it does at the same moment.
+  // A fault is listed before its effects at the same time.
   const rank = (event) => (event.kind === "fault" || event.kind === "heal" ? 0 : 1);
   events.sort((a, b) => a.at - b.at || rank(a) - rank(b) || a.order - b.order);
   const m = DATA.messages;
@@ -71,7 +71,7 @@ function stateAt(node, t) {
 
 const alive = (state) => ["unrecorded", "down", "starting", state.role][state.up + 1];
 
-// Stretches of a lane that look the same, and the moments its leader's commit grew.
+// The segments of a lane that look the same, and the times at which it committed as the leader.
 const stretches = run.lanes.map((lane) => {
   const parts = [], commits = [];
   const state = { ...EMPTY };
@@ -92,7 +92,7 @@ const stretches = run.lanes.map((lane) => {
   return { parts, commits };
 });
 
-// Eras of the network: which links are cut, and who can hear each other.
+// Periods of constant connectivity: which links are cut, and which nodes form a group.
 const eras = (() => {
   const n = run.nodes;
   const list = [];
@@ -143,7 +143,7 @@ function eraAt(t) {
   return eras[Math.max(0, lastAt(eras.map((era) => era.from), t))];
 }
 
-// The moments to step through: everything told, but not each single acknowledgement.
+// The times to step through: all events except acknowledged writes.
 const steps = [...new Set(run.events.filter((e) => e.kind !== "acked").map((e) => e.at))];
 
 // Each grant of a role, at the moment the first node knew it.
@@ -162,10 +162,10 @@ const grants = (() => {
   return [...seen.values()].sort((a, b) => a.at - b.at);
 })();
 
-// A lane is a number from 1; what people and nodes call it is its node's name.
+// Lanes are numbered from 1, but labelled with the id of their node.
 const nameOf = (lane) => "n" + DATA.nodes[lane - 1];
 const laneOf = (id) => DATA.nodes.indexOf(id) + 1;
 const nodeOf = (peer) => (peer ? laneOf(Number(/^n(\d+)/.exec(peer)?.[1] ?? 0)) : 0);
 const seconds = (t, digits = 3) => (t / 1e6).toFixed(digits);
-// As exact as the moment is: milliseconds where they are enough.
+// Formats a time without loss: to the millisecond if that is exact.
 const stamp = (t) => seconds(t, t % 1000 ? 6 : 3);

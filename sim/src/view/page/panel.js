@@ -54,18 +54,18 @@ function nodePanel(node, t) {
   };
   row("process", state.up === 0 ? (state.boot ? `down, was boot ${state.boot}` : "not started")
     : state.up < 0 ? `unknown, the recording of boot ${state.boot} has ended`
-    : `boot ${state.boot}` + (state.paused ? ", stands still" : "")
+    : `boot ${state.boot}` + (state.paused ? ", paused" : "")
       + (state.slow ? ", slow disk" : ""));
   if (state.up > 0) {
     row("role", state.role + (state.role === "leader"
-      ? (state.quorum ? ", hears a majority" : ", hears no majority") : ""));
+      ? (state.quorum ? ", has a quorum" : ", has no quorum") : ""));
     row("term", state.term);
-    row("leader", state.leader ? "n" + state.leader : "knows none");
+    row("leader", state.leader ? "n" + state.leader : "unknown");
     row("log", `committed to ${state.commit}, ends at ${state.last}`);
     row("incarnation", state.inc);
     row("connected", others(state, node));
   }
-  waysOf(node, t, row);
+  cutRows(node, t, row);
   if (state.up > 0) {
     beliefs(state, node);
     roles(state);
@@ -76,7 +76,7 @@ function nodePanel(node, t) {
   messageList(node, t);
 }
 
-function waysOf(node, t, row) {
+function cutRows(node, t, row) {
   const n = run.nodes, { cut } = eraAt(t);
   const others = [...Array(n).keys()].filter((other) => other !== node - 1);
   const names = (list) => list.map((other) => nameOf(other + 1)).join(" ");
@@ -84,17 +84,17 @@ function waysOf(node, t, row) {
   const deaf = others.filter((other) => cut[other * n + node - 1]);
   if (!unheard.length && !deaf.length) return;
   if (names(unheard) === names(deaf)) return row("cut from", names(deaf));
-  if (deaf.length) row("hears not", names(deaf));
-  if (unheard.length) row("unheard by", names(unheard));
+  if (deaf.length) row("cannot receive from", names(deaf));
+  if (unheard.length) row("cannot send to", names(unheard));
 }
 
-// More names than this are counted, and only the exceptions named.
+// A longer list of nodes is shown as a count and its exceptions.
 const NAMED_MAX = 12;
 const names = (ids) => ids.map((id) => "n" + id).join(" ");
 
 function others(state, me) {
   const links = state.links ?? [];
-  if (links.length <= NAMED_MAX) return names(links) || "to nobody";
+  if (links.length <= NAMED_MAX) return names(links) || "to no node";
   const missing = DATA.nodes.filter((id) => id !== DATA.nodes[me - 1] && !links.includes(id));
   return `to ${links.length} nodes`
     + (missing.length && missing.length <= NAMED_MAX ? `, not to ${names(missing)}` : "");
@@ -103,7 +103,7 @@ function others(state, me) {
 const BELIEFS = { a: "alive", s: "suspect", d: "dead", l: "left" };
 
 function beliefs(state, me) {
-  html(panel, "h3", {}, "Believes");
+  html(panel, "h3", {}, "Member list");
   const chips = html(panel, "div", { class: "chips" });
   const known = Object.keys(state).filter((key) => /^m\d+$/.test(key))
     .map((key) => Number(key.slice(1))).sort((a, b) => a - b);
@@ -125,7 +125,7 @@ function beliefs(state, me) {
 function roles(state) {
   const known = Object.keys(state).filter((key) => key.startsWith("r:")).sort();
   if (!known.length) return;
-  html(panel, "h3", {}, "Roles it knows");
+  html(panel, "h3", {}, "Known roles");
   const list = html(panel, "dl", { style: "margin-top:2px" });
   for (const key of known) {
     const [holder, epoch] = state[key];

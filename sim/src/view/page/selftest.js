@@ -1,4 +1,4 @@
-// `?selftest`: the page uses itself as a reader would and writes down what it found.
+// `?selftest`: the page simulates user input and prints the results of its checks.
 if (new URLSearchParams(location.search).has("selftest")) {
   const found = {};
   const check = (name, fact) => { found[name] = Boolean(fact); };
@@ -53,7 +53,7 @@ if (new URLSearchParams(location.search).has("selftest")) {
     const first = run.messages.find((m) => m.folded && m.delivery >= 0);
     cursor.node = 0;
     check("routine_folds_away", folded(chosenMessages().shown) === 0);
-    // A page of a busy hour may hold no routine at all.
+    // A page of a busy hour may hold no routine messages.
     if (first) {
       show(first.at - 5e4, first.at + 5e4);
       check("and_unfolds_close_up", folded(chosenMessages().shown) > 0);
@@ -64,7 +64,7 @@ if (new URLSearchParams(location.search).has("selftest")) {
       const pins = diagram.querySelectorAll(".violation .pinbox").length;
       check("the_violation_is_pinned", pins === 1 && cursor.t === DATA.violation.at);
     }
-    // Every kept state agrees with one folded from the start.
+    // Every cached state equals the state computed from the start.
     check("states_fold_alike", run.lanes.every((lane) => {
       const state = { ...EMPTY };
       return lane.changes.every((changes, i) => {

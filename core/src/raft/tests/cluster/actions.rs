@@ -120,7 +120,7 @@ impl Cluster {
         }
     }
 
-    /// Changes of the voters that are over.
+    /// Completed changes of the voters.
     pub(in super::super) fn changes(&self) -> u64 {
         let is_final = |entry: &&Entry| entry.voters.as_ref().is_some_and(|it| !it.is_joint());
         self.committed_log.iter().filter(is_final).count() as u64
