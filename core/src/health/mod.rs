@@ -699,6 +699,10 @@ impl Health {
     fn ask_relay(&mut self, cx: &mut Context, node: NodeId, relay: NodeId) {
         let until = cx.now + self.config.unreachable_after;
         self.relay_pauses.set(node, until);
+        if self.relays_asked.contains(&(node, relay)) {
+            // All candidates were asked. Without a new round, only the best would be asked again.
+            self.relays_asked.retain(|(to, _)| *to != node);
+        }
         self.relays_asked.insert((node, relay));
         cx.out.push(dial_through(node, relay, false));
     }

@@ -503,6 +503,19 @@ fn three_relays_are_asked_in_turn_while_the_direct_dial_hangs() {
 }
 
 #[test]
+fn relays_keep_taking_turns_after_all_were_asked() {
+    let mut scenario = Scenario::of(4);
+    scenario.disconnect(2);
+    scenario.run(Duration::from_millis(500));
+    for _ in 0..4 {
+        scenario.run(UNREACHABLE);
+        scenario.input(Input::DialFailed(address(2)));
+    }
+    let turns = [3, 4, 3, 4, 3, 4].map(|relay| relayed(relay, false));
+    assert_eq!(scenario.relays, turns);
+}
+
+#[test]
 fn no_further_relay_is_asked_once_the_member_is_connected_or_dead() {
     let ends: [fn(&mut Scenario); 3] = [
         |it| it.connect(2),
