@@ -150,7 +150,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Restarts the nodes one at a time, each by its own [`RestartMethod`](crate::RestartMethod),
-    /// while the others keep serving. Returns the log index of the plan once the plan is committed.
+    /// while the others keep serving. Returns the plan's log index once this node has applied it.
     /// Every later leader continues the plan, even when this node restarts.
     /// [`ClusterEvent::Restart`] reports progress and the result.
     ///
@@ -191,6 +191,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         });
         let applied = self.propose(control::Command::Placement(begin)).await?;
         applied.outcome.map_err(Error::NotDecided)?;
+        // Until then, `last_restart` on a follower would return the previous restart.
+        self.context()?.until_applied(applied.index).await;
         Ok(applied.index)
     }
 

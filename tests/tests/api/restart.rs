@@ -154,6 +154,8 @@ async fn rolling_restart_restarts_each_node_once_and_the_leader_last<S: Runtime>
     // Another one is cancelled at its first turn.
     let plan = observer.rolling_restart(Restart::default()).await;
     let plan = plan.expect("the first one is over");
+    let last = observer.last_restart().await.expect("it runs");
+    assert_eq!(last.map(|it| it.id), Some(plan));
     let first = with_timeout(&S::default(), "the first turn", turn.recv()).await;
     first.expect("hooks are left");
     assert_eq!(observer.cancel_restart(plan).await, Ok(()));
