@@ -72,7 +72,8 @@ pub trait StateOnDisk: StateMachine {
     /// node, that node asks another one.
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>>;
 
-    /// Replaces the state with the contents of a snapshot. A call to `commit` follows.
+    /// Replaces the state with the contents of a snapshot. All applied commands are committed
+    /// before this call, and a call to `commit` follows it.
     ///
     /// # Errors
     /// An error halts the state on this node.
@@ -186,6 +187,7 @@ mod tests {
         applied: LogIndex,
         synced: Arc<AtomicU64>,
         restored: u32,
+        has_uncommitted: bool,
         size: u64,
     }
 
@@ -193,7 +195,9 @@ mod tests {
         type Command = ();
         type Reply = ();
 
-        fn apply(&mut self, _: Entry<()>) {}
+        fn apply(&mut self, _: Entry<()>) {
+            self.has_uncommitted = true;
+        }
     }
 
     impl StateOnDisk for Counted {
@@ -203,6 +207,7 @@ mod tests {
 
         fn commit(&mut self, applied: LogIndex) -> io::Result<()> {
             self.applied = applied;
+            self.has_uncommitted = false;
             Ok(())
         }
 
@@ -220,6 +225,7 @@ mod tests {
         }
 
         fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+            assert!(!self.has_uncommitted);
             self.restored += 1;
             Ok(())
         }
@@ -240,17 +246,30 @@ mod tests {
         (state, saved)
     }
 
-    #[test]
-    fn restart_keeps_a_state_that_had_no_commands_since_before_the_snapshot() {
+    fn command_at(index: u64) -> Work {
         let mut data = Vec::new();
         push_part(&mut data, |_| ());
-        let operation = Work::Operation {
-            index: LogIndex(5),
+        Work::Operation {
+            index: LogIndex(index),
             client: ClientId(1),
             operation: MachineOperation::Apply(data.into()),
-        };
+        }
+    }
+
+    #[test]
+    fn applied_commands_are_committed_before_a_restore() {
         let save = Work::Save { index: LogIndex(9) };
-        let (state, saved) = boot(Counted::default(), vec![operation, save]);
+        let (_, saved) = boot(Counted::default(), vec![command_at(5), command_at(8), save]);
+        let state = saved.unwrap().1.into();
+        let work = vec![command_at(5), Work::Restore { state }];
+        let (state, _) = boot(Counted::default(), work);
+        assert_eq!((state.applied, state.restored), (LogIndex(9), 1));
+    }
+
+    #[test]
+    fn restart_keeps_a_state_that_had_no_commands_since_before_the_snapshot() {
+        let save = Work::Save { index: LogIndex(9) };
+        let (state, saved) = boot(Counted::default(), vec![command_at(5), save]);
         let state_saved = saved.unwrap().1.into();
         let (state, _) = boot(state, vec![Work::Restore { state: state_saved }]);
         assert_eq!((state.applied, state.restored), (LogIndex(9), 0));

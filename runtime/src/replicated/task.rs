@@ -448,6 +448,8 @@ impl<M: StateMachine> Task<M> {
                 ..
             } => replica.check(Checksum { from, sum })?,
             Work::Restore { state } => {
+                // A host that buffers its writes would otherwise commit them over the new state.
+                self.commit(replica, replica.applied())?;
                 match kept_apart(&state) {
                     None => replica.restore(&state, self.storage.read)?,
                     Some(apart)
