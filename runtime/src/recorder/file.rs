@@ -114,7 +114,7 @@ impl RecordingFile {
         // The directory is private, because a recording contains register values.
         private::create_directory(&recording.directory)?;
         let number = make_room(recording, node)?;
-        if !leaves_free_space(&recording.directory, len) {
+        if !leaves_free_space(&File::open(&recording.directory)?, len) {
             let message = "the rest of the disk is left to the write-ahead log; delete old \
                            recordings, and lower recorder.bytes_max";
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
@@ -142,7 +142,7 @@ impl RecordingFile {
 
     /// Appends the batches that fit; returns the reason if the recording ends here. Blocks.
     pub(super) fn write(&mut self, gathered: &Gathered) -> io::Result<Option<End>> {
-        let room = match leaves_free_space(&self.path, gathered.bytes.len() as u64) {
+        let room = match leaves_free_space(&self.file, gathered.bytes.len() as u64) {
             true => self.bytes_max.saturating_sub(self.len + END_BYTES),
             false => 0,
         };

@@ -348,9 +348,10 @@ fn file_is_removed_if_the_disk_has_no_room_for_its_start() {
 #[cfg(unix)]
 #[test]
 fn recorder_leaves_free_space_to_the_log() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let disk = rustix::fs::statvfs(directory.path()).expect("its disk");
+    // Like a recording that the operator has deleted, it has no name.
+    let file = tempfile::tempfile().expect("a file");
+    let disk = rustix::fs::fstatvfs(&file).expect("its disk");
     // This would still fit.
     let len = (disk.f_bavail * disk.f_frsize).saturating_sub(1 << 20);
-    assert!(!crate::free_space::leaves_free_space(directory.path(), len));
+    assert!(!crate::free_space::leaves_free_space(&file, len));
 }

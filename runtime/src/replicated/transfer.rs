@@ -21,7 +21,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fs::File;
 use std::future::poll_fn;
 use std::io::{self, Cursor, Read, Seek, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
@@ -660,7 +660,6 @@ async fn fetch_from<S: Runtime>(
 /// A state being downloaded, into an unlinked file that a crash cannot leave behind.
 struct Download {
     file: File,
-    directory: PathBuf,
     size: Size,
     len: u64,
 }
@@ -670,19 +669,13 @@ impl Download {
         if size.part == 0 || size.part as usize > PART_BYTES || size.head > SNAPSHOT_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
-        let directory = path.parent().unwrap_or(Path::new("")).to_owned();
-        private::create_directory(&directory)?;
+        private::create_directory(path.parent().unwrap_or(Path::new("")))?;
         let _left_by_a_crash = std::fs::remove_file(path);
         let mut options = private::options();
         let file = options.read(true).write(true).create_new(true).open(path)?;
         std::fs::remove_file(path)?;
-        check_free_space(&directory, size.head.saturating_add(size.state))?;
-        Ok(Download {
-            file,
-            directory,
-            size,
-            len: 0,
-        })
+        check_free_space(&file, size.head.saturating_add(size.state))?;
+        Ok(Download { file, size, len: 0 })
     }
 
     /// Adds a part. Returns whether it was the last one.
@@ -694,7 +687,7 @@ impl Download {
             return Err(io::Error::other(longer));
         }
         // Other files may have grown since the download began.
-        check_free_space(&self.directory, part.len() as u64)?;
+        check_free_space(&self.file, part.len() as u64)?;
         self.file.write_all(part)?;
         Ok(part.len() < part_len)
     }
@@ -723,8 +716,8 @@ impl Download {
     }
 }
 
-fn check_free_space(directory: &Path, len: u64) -> io::Result<()> {
-    if leaves_free_space(directory, len) {
+fn check_free_space(file: &File, len: u64) -> io::Result<()> {
+    if leaves_free_space(file, len) {
         return Ok(());
     }
     let reason = format!("{len} more bytes would leave too little space for the log");
