@@ -705,6 +705,7 @@ async fn shown_configuration_reads_back_and_completion_knows_the_commands() {
     fs::write(&file, "voters = [1]\nmembership.probe_interval = '7s'\n").expect("room");
     let shown = run("config show --home n1").await.expect("it is valid");
     assert!(shown.contains("probe_interval = \"7s\""), "{shown}");
+    assert!(!shown.contains("[levels]"), "{shown}");
     fs::write(&file, &shown).expect("room");
     assert_eq!(run("config show --home n1").await, Ok(shown));
 

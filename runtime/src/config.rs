@@ -11,6 +11,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use quorate_core::level::LevelRange;
 use quorate_core::node::Config;
 use quorate_core::node::access::{RULES, Right};
 use serde::de::DeserializeOwned;
@@ -490,6 +491,10 @@ pub(crate) fn describe(config: &Config, sets_address: bool) -> String {
     let mut table = Table::try_from(config).unwrap_or_default();
     if !sets_address {
         table.remove("address");
+    }
+    // Saved as `quorate.toml`, the levels of this build would limit all later builds.
+    if config.levels == LevelRange::OURS {
+        table.remove("levels");
     }
     with_texts(table).to_string()
 }
