@@ -578,6 +578,21 @@ async fn agent_feeds_the_watchdog_while_it_starts_runs_and_stops() {
     is_fed().await;
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn agent_notifies_an_abstract_socket() {
+    use std::os::linux::net::SocketAddrExt;
+
+    let mut cluster = Cluster::new("[1]").await;
+    let name: &str = format!("@quorate-test-{}", std::process::id()).leak();
+    let address = std::os::unix::net::SocketAddr::from_abstract_name(&name[1..]).expect("a name");
+    let systemd = UnixDatagram::bind_addr(&address).expect("a socket");
+    systemd.set_nonblocking(true).expect("a socket");
+    cluster.variables.push(("NOTIFY_SOCKET", name));
+    cluster.start_agent(WRITER, Stdio::null());
+    cluster.until_notified(&systemd, "READY=1").await;
+}
+
 #[tokio::test]
 async fn agent_does_not_feed_the_watchdog_of_another_process() {
     let mut cluster = Cluster::new("[1]").await;

@@ -11,7 +11,9 @@ use std::future::pending;
 use std::io::{self, Read};
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixDatagram;
+#[cfg(target_os = "linux")]
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
@@ -676,10 +678,16 @@ async fn report_state(state: &str) {
 
 /// Sends a message to systemd, if systemd started the agent. Fails at once if the socket is full.
 fn notify(message: &str) -> io::Result<()> {
-    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
-        let own = UnixDatagram::unbound()?;
-        own.set_nonblocking(true)?;
-        own.send_to(message.as_bytes(), socket)?;
-    }
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
+        return Ok(());
+    };
+    let address = match socket.as_encoded_bytes() {
+        #[cfg(target_os = "linux")]
+        [b'@', name @ ..] => UnixAddress::from_abstract_name(name),
+        _ => UnixAddress::from_pathname(&socket),
+    };
+    let own = UnixDatagram::unbound()?;
+    own.set_nonblocking(true)?;
+    own.send_to_addr(message.as_bytes(), &address?)?;
     Ok(())
 }
