@@ -87,12 +87,14 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         let others = there.iter().filter(|it| it.node != me);
         let mut known: Vec<SocketAddr> = others.map(|it| it.address).collect();
         let is_known = |node: NodeId| view.members.iter().any(|it| it.node == node);
+        let voters = &view.status.voters;
         if view.has_left {
             // A node that has left rejoins only on request.
             known.clear();
             unseen.clear();
-        } else if !view.status.voters.iter().all(is_known) {
-            // After a full cluster stop, groups of nodes may start without reaching each other.
+        } else if voters.now().is_empty() || !voters.iter().all(is_known) {
+            // After a full cluster stop, groups of nodes may start without reaching each other. A
+            // node with an empty log does not even know whom it misses.
             known.extend(
                 kept.iter()
                     .filter(|it| !known.contains(it))

@@ -94,6 +94,20 @@ async fn localhost_is_resolved_like_any_name<S: Runtime>() {
     }
 }
 
+#[tokio::test]
+async fn node_that_knows_no_voters_keeps_the_saved_addresses() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(2, 0).await;
+    node.shutdown().await;
+    let file = test_cluster.home(2).join("data/members");
+    let saved = format!("{}\n", unused_address());
+    std::fs::write(&file, &saved).expect("written");
+    let node = test_cluster.started::<TokioRuntime>(2, 0).await;
+    node.shutdown().await;
+    assert_eq!(std::fs::read_to_string(&file).expect("it is there"), saved);
+}
+
 async fn stopped_cluster_finds_itself_without_its_seed<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
