@@ -1,4 +1,4 @@
-//! Load distribution in simulated time: our strategies beside the rules of others and an oracle.
+//! Load distribution in simulated time: our strategies against other policies and an oracle.
 //!
 //! All contenders run with the same seeds. `ours` is the adaptive strategy, and a ratio above 1
 //! means that it is better.

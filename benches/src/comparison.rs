@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-/// One figure: ours beside theirs, from one run.
+/// One figure: our result and theirs, from one run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Figure {
     pub bench: &'static str,
@@ -22,13 +22,13 @@ pub struct Figure {
     pub ratio: f64,
     /// The lowest and the highest ratio of a round.
     pub spread: (f64, f64),
-    /// What must be reached, if anything.
+    /// The goal, if there is one.
     pub goal: Option<Goal>,
     /// Whether the goal is met, if there is one.
     pub is_met: Option<bool>,
 }
 
-/// What a figure must reach.
+/// The goal of a figure.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Goal {
@@ -54,7 +54,7 @@ impl fmt::Display for Goal {
 }
 
 impl Figure {
-    /// The same figure with what it must reach.
+    /// Sets the goal of the figure.
     pub fn with_goal(mut self, goal: Goal) -> Figure {
         let is_met = match goal {
             Goal::AtLeast(least) => self.ours >= least,
@@ -98,7 +98,7 @@ impl Figure {
     }
 }
 
-/// Runs both in turns for `rounds` rounds and compares their rates. One run does `work` units.
+/// Alternates both for `rounds` rounds and compares their rates. One run does `work` units.
 pub fn compare(
     (bench, case, peer): (&'static str, String, &'static str),
     work: u64,
@@ -207,7 +207,7 @@ pub struct Contender<'a> {
     pub run: Box<dyn FnMut() -> Vec<f64> + 'a>,
 }
 
-/// What is measured.
+/// A measured quantity.
 #[derive(Clone, Copy, Debug)]
 pub struct Measure {
     /// The suffix appended to the name of the case.
@@ -241,14 +241,14 @@ pub fn run_interleaved(rounds: u32, mut contenders: Vec<Contender<'_>>) -> Resul
 }
 
 impl Results {
-    /// Compares the first with each of the others, by each measure.
+    /// Compares the first contender with each of the others, by each measure.
     pub fn compare_with_all(&self, bench: &'static str, case: &str, by: &[Measure]) -> Vec<Figure> {
         let others = 1..self.names.len();
         let figures = others.flat_map(|other| self.compare(bench, case, by, (0, other)));
         figures.collect()
     }
 
-    /// Compares one with another, by each measure.
+    /// Compares two contenders by each measure.
     pub fn compare(
         &self,
         bench: &'static str,

@@ -1,8 +1,8 @@
 //! How long clients wait when a leader is lost, and what that speed costs.
 //!
-//! In simulated time, over many seeds: ours beside the same code with the timeouts of etcd
+//! In simulated time, over many seeds: ours against the same code with the timeouts of etcd
 //! (heartbeats of 100 ms, elections after 1 to 2 s). Then with real processes: sessions that move
-//! off a killed node, and a killed leader beside etcd itself.
+//! off a killed node, and a killed leader compared with etcd itself.
 
 mod sessions;
 

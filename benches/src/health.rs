@@ -1,5 +1,5 @@
-//! What the health of links and members costs: comparing routes through other members, a hundred
-//! nodes beside the same without health, and how long the endpoints take while hosts talk.
+//! The cost of health monitoring: evaluating relay routes, a hundred nodes with and without link
+//! measurements, and the response times of the endpoints under application traffic.
 
 mod endpoints;
 

@@ -1,7 +1,7 @@
-//! Side by side with peers: one process, one run, interleaved rounds, ratios first.
+//! Benchmarks against other implementations, in one process and in interleaved rounds.
 //!
-//! Absolute figures of a shared machine mean little; the ratio of two contenders that took turns
-//! does.
+//! Absolute figures from a shared machine mean little, so the main result is the ratio of two
+//! contenders that ran alternately.
 
 mod balance;
 mod comparison;

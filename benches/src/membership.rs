@@ -1,5 +1,5 @@
-//! Failure detectors and member lists beside each other: foca 2.0 and ours in the same simulated
-//! LAN with the same seeds, chitchat 0.13 on its own channels for what it costs idle.
+//! Compares failure detectors and member lists: foca 2.0 and ours in the same simulated LAN with
+//! the same seeds, and chitchat 0.13 on its own channels for its idle cost.
 //!
 //! Loss drops a datagram, for every contender. In production ours runs over connections, where loss
 //! shows as delay, so this is the harder case for it.

@@ -8,7 +8,7 @@ const ROW: usize = 18;
 const TEXT_WIDTH: f64 = 480.0;
 const DECADE: f64 = 70.0;
 
-/// Bars to the right of the line: ours is better; to the left: theirs.
+/// A bar to the right of the line means that ours is better, to the left that theirs is.
 pub fn ratios(figures: &[Figure]) -> String {
     let axis = TEXT_WIDTH + 2.0 * DECADE;
     let (width, height) = (axis + 6.5 * DECADE, (figures.len() + 2) * ROW);

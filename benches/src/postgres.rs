@@ -1,5 +1,5 @@
-//! PostgreSQL under `quorate-postgres` beside Patroni with its quickest settings: the script
-//! `tests/external/postgres`, for both at the same time. Needs root and Debian.
+//! Compares PostgreSQL under `quorate-postgres` with Patroni at its fastest settings. Runs the
+//! script `tests/external/postgres` for both at the same time. Needs root and Debian.
 
 use std::process::{Command, Stdio};
 
@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::comparison::{Figure, Goal, Paired};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/external/postgres");
-/// The faults, and within how many milliseconds rows are to be acknowledged again.
+/// The faults, each with the goal for the time until writes resume, in milliseconds.
 const FAULTS: [(&str, Option<f64>); 6] = [
     ("crash", Some(1_500.0)),
     ("postgres", Some(2_000.0)),

@@ -1,4 +1,4 @@
-//! Consensus machines beside each other: ours and raft-rs 0.7, in memory and in one simulated
+//! Compares Raft implementations: ours and raft-rs 0.7, in memory and in one simulated
 //! network with the same seeds, openraft 0.9 in memory, and our log on a real disk.
 
 mod durable;

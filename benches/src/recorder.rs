@@ -1,8 +1,8 @@
-//! What the flight recorder costs: the same node with it and without it, in turns.
+//! The cost of the flight recorder: the same node runs alternately with and without it.
 //!
 //! `ours` is with the recorder, `theirs` without; a ratio of 0.97 means that recording takes 3 %.
-//! A log in memory hides nothing of what the recorder adds; a log on a disk is what a node has that
-//! is worth recording.
+//! A log in memory shows the full overhead of the recorder; a log on a disk shows the overhead in
+//! a realistic setup.
 
 mod machine;
 mod memory;
@@ -23,8 +23,8 @@ enum Log {
     Disk,
 }
 
-/// The machine alone, then a whole node: its rate, and its rate per second of processor time, with
-/// its log in memory; and its rate with the log on a disk.
+/// Measures the rate of the core alone, then of a whole node: per wall-clock and per CPU second
+/// with its log in memory, and per wall-clock second with its log on a disk.
 pub fn run(rounds: u32) -> Vec<Figure> {
     let case = |name: &str| ("recorder", name.to_string(), "unrecorded");
     let [many, synced] = PROPOSALS;
@@ -60,7 +60,7 @@ pub fn run(rounds: u32) -> Vec<Figure> {
     ]
 }
 
-/// A whole node with 64 proposals under way.
+/// Runs a whole node with 64 proposals in flight.
 fn node(log: Log, proposals: u64, is_recorded: bool) -> Timings {
     let work = Work {
         proposals,

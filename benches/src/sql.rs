@@ -1,8 +1,8 @@
-//! The tables of statements: right answers and speed, beside plain `visit_relations`.
+//! Finding the tables of SQL statements: accuracy and speed, against plain `visit_relations`.
 //!
-//! The statements are generated together with what they read and change, so that the right answer
-//! does not come from a parser. `visit_relations` does not tell reading from changing, so only all
-//! names together are asked of it, without regard to case and quotes.
+//! Each statement is generated together with the tables that it reads and changes, so the expected
+//! answer does not come from a parser. `visit_relations` does not distinguish reads from changes,
+//! so it is scored only on the set of all names, ignoring case and quotes.
 
 use std::collections::BTreeSet;
 use std::hint::black_box;
@@ -26,7 +26,7 @@ const DIALECTS: [SqlDialect; 4] = [
     SqlDialect::Sqlite,
 ];
 
-/// What a front end sends all day: a common table expression, four joins, two subqueries.
+/// A typical application query: a common table expression, four joins, two subqueries.
 const TYPICAL: &str = "WITH recent AS (SELECT o.id, o.customer_id, o.total FROM orders AS o \
     WHERE o.created_at > '2026-01-01' AND o.state IN ('paid', 'sent', 'done')) \
     SELECT c.id, c.name, r.total, p.title, s.level, count(*) AS items FROM recent AS r \
@@ -61,7 +61,7 @@ fn plain(name: &str) -> String {
     name.replace(is_quote, "").to_lowercase()
 }
 
-/// A statement that is being written, and what it reads and changes so far.
+/// A statement under construction, and the tables that it reads and changes so far.
 struct Generator {
     dialect: SqlDialect,
     random: u64,
@@ -71,7 +71,7 @@ struct Generator {
     tables: Tables,
 }
 
-/// What programs call their tables, and what each dialect makes of it.
+/// Typical table names, and how each dialect normalises them.
 const NAMES: [(&str, &str, &str, &str); 12] = [
     // As written, and in PostgreSQL, MySQL and SQLite.
     ("users", "users", "users", "users"),
@@ -223,7 +223,7 @@ impl Generator {
         sql + self.one_of(&["", "", " group by a having count(*) > 1"])
     }
 
-    /// A query. What its `WITH` names is visible in it, and in the bodies behind each name.
+    /// Generates a query. Each `WITH` name is visible in the query and in the later `WITH` bodies.
     fn query(&mut self) -> String {
         self.depth += 1;
         let outside = self.visible.len();
@@ -330,7 +330,7 @@ impl Generator {
     }
 }
 
-/// A statement and its tables: what is changed is not named among what is read.
+/// A statement and its tables. A changed table is not also listed as read.
 fn generate(dialect: SqlDialect, seed: usize) -> (String, Tables) {
     let mut generator = Generator::new(dialect, seed);
     let sql = generator.text();

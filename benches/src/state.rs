@@ -23,7 +23,7 @@ pub use processes::free_port;
 /// The size of each cluster.
 const NODES: u64 = 3;
 
-/// A cluster, and what its users do with it.
+/// A cluster under test, with its clients.
 trait Store {
     /// Runs the clients that `load` describes.
     fn run_load(&mut self, load: &Load) -> Outcome;
@@ -32,7 +32,7 @@ trait Store {
     fn lose_leader(&mut self, fault: Fault) -> Duration;
 }
 
-/// What happens to the process of a node.
+/// A fault of a node's process.
 type Fault = fn(&Processes, u64);
 
 const MEASURES: [Measure; 3] = [

@@ -1,8 +1,8 @@
 //! Two ends of one connection over loopback, mutual TLS 1.3 with the same cipher everywhere, each
-//! end on a thread of its own: what leaves one host until the other has it.
+//! end on its own thread. Measures the path from the sending host to the receiving host.
 //!
-//! `link` is the connection machine with TLS over one socket and one task; `api` is the whole way,
-//! from a handle of one node to the queue of another's host.
+//! `link` is the connection machine with TLS over one socket and one task; `api` is the whole path,
+//! from the handle of one node to the inbox of the other node's host.
 //!
 //! Each run of a contender takes about the same time, because its amount of work follows from the
 //! rate of its previous run.

@@ -274,7 +274,7 @@ fn add_node_needs_the_right_address_and_node_id() {
 #[test]
 fn second_process_with_the_same_id_is_rejected_and_the_first_stays() {
     let mut cluster = formed_cluster(3, 1);
-    // Node 4 is in its first boot; the second process is in its first, too.
+    // Node 4 and the second process have the same boot number: both are in their first boot.
     cluster.start_as(14, 4);
     let by = address(4);
     let taken = Err(Refusal::JoinRejected(Reason::NameTaken { by }));
@@ -335,7 +335,10 @@ fn node_restarted_at_another_address_joins_at_once() {
     cluster.start_as(14, 4);
     let began = cluster.now;
     assert_eq!(join(&mut cluster, 14, 1), Ok(Answer::Joined));
-    assert!(cluster.now - began < 100, "nobody listens where it was");
+    assert!(
+        cluster.now - began < 100,
+        "nothing listens at the old address"
+    );
 }
 
 /// The events are scripted: in the harness a later probe dials again and hides a stuck connection.
@@ -639,9 +642,10 @@ fn late_retry_of_a_superseded_change_leaves_the_voters_alone() {
     }
 }
 
-/// The harness takes only the boot of an empty disk from its clock, so n3 returns with a low one.
+/// The harness derives a boot number from the clock only for an empty disk, so n3 restarts with a
+/// lower one than its copy had.
 #[test]
-fn restart_passes_the_later_boot_that_a_copy_of_the_node_has_left_behind() {
+fn restart_exceeds_the_boot_number_that_a_copy_of_the_node_has_used() {
     let mut cluster = formed_cluster(1, 2);
     let known = |c: &Cluster| Some(c.node(1).view().membership().member(NodeId(3))?.peer());
     cluster.kill(3);
@@ -662,10 +666,10 @@ fn restart_passes_the_later_boot_that_a_copy_of_the_node_has_left_behind() {
     }
 }
 
-/// n3 restarts unnoticed and calls through a relay. n1 holds that call and dials n3, which also
-/// dials twice. n3 keeps the connection that n1 has dialled, so n1 must not close it.
+/// n3 restarts unnoticed and dials n1 through a relay. n1 holds that connection and dials n3, which
+/// also dials twice. n3 keeps the connection that n1 has dialled, so n1 must not close it.
 #[test]
-fn held_call_through_a_relay_does_not_replace_a_later_direct_connection() {
+fn held_relayed_connection_does_not_replace_a_later_direct_connection() {
     let cluster = formed_cluster(3, 0);
     let (mut node, mut actions) = (cluster.node(1).clone(), Vec::new());
     let mut peer = cluster.node(3).view().me();

@@ -215,7 +215,7 @@ fn learners_report_a_stable_quorum_and_its_loss_after_a_partition() {
     for poll in 0..120 {
         cluster.run_for(97);
         for node in 1..=8 {
-            assert!(has_quorum(&cluster, node), "look {poll}: n{node}");
+            assert!(has_quorum(&cluster, node), "poll {poll}: n{node}");
         }
     }
 
@@ -356,7 +356,7 @@ fn timeline_of_a_failover_includes_the_silence_of_the_old_leader() {
     assert!(noticed.iter().all(|it| *it >= timeout), "{noticed:?}");
 }
 
-/// Creates a role and starts sessions. Returns who gets the role, and who gets buckets.
+/// Creates a role and starts sessions. Returns the role's holder and the nodes that get buckets.
 fn place_role_and_sessions(cluster: &mut Cluster) -> (u64, Vec<u64>) {
     let leader = cluster.leader().expect("there is a leader");
     let role = RoleName::new("archive").expect("a name");

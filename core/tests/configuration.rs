@@ -53,7 +53,7 @@ fn keys_that_contradict_each_other_are_reported() {
     assert_eq!(keys, expected);
 }
 
-/// Every number wrong: each key is named, all at once.
+/// With every number out of bounds, one report names all the keys.
 #[test]
 fn all_problems_are_reported_together() {
     // A switch cannot be outside its bounds.
@@ -102,7 +102,7 @@ fn configuration() -> String {
             presets: [lan, wan, local],
             bounds: [min, max],
         } = key;
-        let (table, short) = name.rsplit_once('.').expect("a key stands in a table");
+        let (table, short) = name.rsplit_once('.').expect("a key is in a table");
         if table != section {
             section = table;
             let _ = write!(

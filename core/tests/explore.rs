@@ -4,8 +4,8 @@
 //!
 //! * `machine`: one node, composed as `node/dispatch.rs` composes it. Time is abstract: a timeout
 //!   may come at any moment, so the bounds hold for every configuration of timeouts.
-//! * `network`: whatever was sent may arrive at any time, any number of times, or never.
-//! * `cluster`: the states and the steps. `properties`: what holds in all of them.
+//! * `network`: any sent message may arrive at any time, any number of times, or never.
+//! * `cluster`: the states and the steps. `properties`: the invariants of all states.
 //!
 //! The configurations and their numbers of states when last counted. Optimised builds use larger
 //! bounds.
@@ -118,7 +118,7 @@ mod optimised {
     use super::*;
 
     /// Raft thesis Fig. 3.7 with three nodes, before its step (c): node 1 led term 1, node 3 led
-    /// term 2, each with an entry that reached nobody else; node 1 led term 3, brought its old
+    /// term 2, each with an entry that reached no other node; node 1 led term 3, replicated its old
     /// entry to node 2 and lost the new one, unsynced, in a crash.
     pub(crate) fn figure_3_7() -> Bounds {
         let disk = |vote: Option<u64>, term: u64| {
@@ -200,6 +200,6 @@ mod mutants {
         let mut bounds = optimised::figure_3_7();
         bounds.heartbeats = 1;
         bounds.mutant = Some(quorate_core::mutant::Mutant::CommitOldTerm);
-        assert_detected(bounds, "a leader holds what was committed");
+        assert_detected(bounds, "a leader holds all committed entries");
     }
 }

@@ -265,7 +265,7 @@ fn learner_that_knows_the_id_of_a_new_log_cannot_block_its_rebuild() {
     let node = (2..=VOTERS).find(|it| *it != leader).expect("one");
     cluster.lose_disk(node);
     cluster.start(node);
-    // `NewLog` tells it to every member.
+    // `NewLog` sends this token to every member.
     let token = cluster.node(node).view().raft().rebuild_token();
     let token = token.expect("a new log");
     let (own, _) = control::demotion_request(NodeId(node), token);

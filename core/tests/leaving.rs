@@ -50,7 +50,7 @@ fn leave_and_stop(cluster: &mut Cluster, nodes: impl IntoIterator<Item = u64>, i
         stop_answered(cluster, &mut leaving, interval_ms);
     }
     stop_answered(cluster, &mut leaving, 5_000);
-    assert_eq!(leaving, [], "nobody waits in vain");
+    assert_eq!(leaving, [], "every leave is answered");
 }
 
 fn stop_answered(cluster: &mut Cluster, leaving: &mut Vec<(u64, Ticket)>, millis: u64) {

@@ -219,7 +219,7 @@ fn node_halts_on_a_snapshot_of_an_unsupported_level_and_does_not_acknowledge_it(
     }
     assert!(ask(&mut newer, 1, Command::Backup { offset: 0 }).is_ok());
     let snapshot = newer.node(1).view().raft().snapshot().expect("the backup");
-    // A newer build also writes what this one cannot read.
+    // A newer build also writes data that this build cannot decode.
     let (meta, state) = (snapshot.meta(), [snapshot.state(), &b"new"[..]].concat());
     let snapshot = raft::Snapshot::new(meta.index, meta.term, meta.voters.clone(), state.into());
 

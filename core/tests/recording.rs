@@ -177,7 +177,7 @@ fn flipped_bit_is_always_detected() {
             let damaged = ReplayError::Damaged { offset, expected };
             assert_eq!(replayed, Err(damaged), "bit {bit}");
         } else {
-            // The end may have been torn.
+            // Damage in the last frame looks like a torn write.
             let torn = bytes.len() - offset;
             let tail = replayed.map(|replayed| (replayed.steps, replayed.tail));
             assert_eq!(tail, Ok((20, Tail::Cut { torn })), "bit {bit}");
@@ -264,7 +264,7 @@ fn replay_of_another_boot_diverges_at_the_first_difference() {
     assert_eq!(
         replay.last().unwrap().actions,
         theirs,
-        "what it did instead"
+        "the actions of the diverging step"
     );
     assert_eq!(replay.step().map(|step| step.is_some()), Err(error));
 }

@@ -208,7 +208,7 @@ fn imported_files(module: &str, files: &BTreeMap<String, String>) -> BTreeSet<St
     imported
 }
 
-/// The files that import each other in cycles, each with those of them that it imports.
+/// The files in import cycles, each with its imports among those files.
 fn import_cycles(files: &BTreeMap<String, String>) -> BTreeMap<String, BTreeSet<String>> {
     let imports = |module: &String| (module.clone(), imported_files(module, files));
     let mut left: BTreeMap<_, _> = files.keys().map(imports).collect();
@@ -275,7 +275,7 @@ fn every_listed_test_exists() {
     for name in listed {
         let test = format!("fn {name}(");
         let exists = sources.iter().any(|source| source.contains(&test));
-        assert!(exists, "{name} is told nowhere");
+        assert!(exists, "the listed test {name} does not exist");
     }
 }
 

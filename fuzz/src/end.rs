@@ -10,16 +10,16 @@ use quorate_core::transport::{
     CloseReason, Config, Hello, Link, Outgoing, Output, Priority, Session, VersionRange,
 };
 
-/// An output of an end that a test has to judge.
+/// An output of an end that a fuzz target checks.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Observed {
-    /// A message, in the order of its class.
+    /// A delivered message. Messages of one class arrive in order.
     Message(Priority, Vec<u8>),
-    /// The other host has everything of a class up to a number.
+    /// The peer has acknowledged all messages of a class up to this number.
     Acked(Priority, u64),
-    /// The session began anew.
+    /// The session was lost, and a new one has started.
     Lost,
-    /// The connection is over.
+    /// The connection is closed.
     Closed(CloseReason),
 }
 
@@ -30,14 +30,14 @@ pub struct End {
     pub now: Time,
     pub link: Link,
     pub session: Session,
-    /// The outputs that are not judged yet.
+    /// The outputs that the fuzz target has not checked yet.
     pub observed: Vec<Observed>,
-    /// What this end's host has not taken yet.
+    /// The class and cost of each message or request that the host has not consumed yet.
     untaken: VecDeque<(Priority, usize)>,
     is_closed: bool,
 }
 
-/// Small limits: they are reached sooner. Each node has another credit.
+/// Uses small limits, so that the fuzzer reaches them sooner. The two nodes differ in their credit.
 fn config(node: u64) -> Config {
     let cluster = ClusterId::new("fuzz").expect("a name");
     let address = ([127, 0, 0, 1], 9).into();
@@ -67,7 +67,7 @@ fn link(config: &Config, node: u64, now: Time) -> Link {
 }
 
 impl End {
-    /// An end before its hello.
+    /// Creates an end that has not sent its hello.
     pub fn new(node: u64) -> End {
         let (config, now) = (config(node), Time::from_millis(1000));
         End {
@@ -82,7 +82,7 @@ impl End {
         }
     }
 
-    /// Two ends that have found each other.
+    /// Creates two ends that have completed the handshake.
     pub fn pair() -> [End; 2] {
         let mut ends = [End::new(1), End::new(2)];
         for _ in 0..4 {
@@ -93,7 +93,7 @@ impl End {
         ends
     }
 
-    /// Another connection with the same session.
+    /// Replaces the connection, and keeps the session.
     pub fn reconnect(&mut self) {
         self.link = link(&self.config, self.node, self.now);
         self.is_closed = false;
@@ -103,14 +103,14 @@ impl End {
         self.is_closed
     }
 
-    /// Hands over a message; its number if there is room.
+    /// Queues a message. Returns its number, or `None` if the session refuses it.
     pub fn send(&mut self, class: Priority, body: &[u8]) -> Option<u64> {
         let deadline = None;
         let message = Outgoing::Message { body, deadline };
         self.session.submit(self.now, class, message).ok()
     }
 
-    /// The next record that leaves; empty if none does. What is said to be wanted leaves.
+    /// Returns the next record to send, or no bytes. Asserts that `wants_transmit` agrees.
     pub fn record(&mut self) -> Vec<u8> {
         let is_wanted = self.link.wants_transmit(&self.session);
         let (mut bytes, mut memory) = (Vec::new(), Vec::new());
@@ -122,7 +122,7 @@ impl End {
         bytes
     }
 
-    /// Takes bytes of the socket. Whatever they are, no output follows the end of a connection.
+    /// Feeds received bytes to the link. Asserts that no output follows `Closed`.
     pub fn receive(&mut self, bytes: &[u8]) {
         let (observed, untaken) = (&mut self.observed, &mut self.untaken);
         let is_closed = &mut self.is_closed;
@@ -168,14 +168,14 @@ impl End {
         link.admit(self.now, session, &mut take);
     }
 
-    /// The host takes what has arrived first.
+    /// Consumes the oldest message or request, as the host would.
     pub fn take(&mut self) {
         if let Some((class, cost)) = self.untaken.pop_front() {
             self.session.consume(self.now, class, cost);
         }
     }
 
-    /// Lets timers run.
+    /// Fires the timers that are due.
     pub fn tick(&mut self) {
         let (observed, is_closed) = (&mut self.observed, &mut self.is_closed);
         self.link.tick(self.now, &mut |output| {
@@ -188,7 +188,7 @@ impl End {
     }
 }
 
-/// Everything one end has to say reaches the other.
+/// Delivers all pending records of `from` to `to`.
 pub fn exchange(from: &mut End, to: &mut End) {
     loop {
         let record = from.record();

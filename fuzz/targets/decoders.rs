@@ -1,5 +1,5 @@
-//! Whatever claims to be a message of a node or a log of records: it is decoded or refused, and
-//! what is decoded is encoded to what decodes to it again.
+//! Decodes arbitrary bytes as a WAL and as a node-to-node message. Neither decoder may panic, and a
+//! decoded message must survive an encode and decode round trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,5 @@
-//! Two honest ends and a wire that loses connections and breaks bytes: nothing is delivered twice
-//! or out of order, nothing is acknowledged that was not delivered, and what was sent arrives.
+//! Two honest ends over a network that drops connections and corrupts bytes. Without corruption,
+//! every message is delivered exactly once and in order, and is acknowledged only after delivery.
 #![no_main]
 
 use std::collections::VecDeque;
@@ -26,7 +26,7 @@ struct Input {
     acts: Vec<(bool, Act)>,
 }
 
-/// One direction: what its sender handed over and its receiver got.
+/// One direction of the connection: its bytes in flight, and its undelivered messages.
 #[derive(Default)]
 struct Direction {
     wire: Vec<u8>,
@@ -38,13 +38,13 @@ struct Direction {
 
 struct Pair {
     ends: [End; 2],
-    /// By the end that sends.
+    /// Indexed by the sending end.
     directions: [Direction; 2],
 }
 
 impl Pair {
-    /// Judges the outputs of an end. Broken bytes are TLS's to find: past it either end may report
-    /// anything, begin its session anew, and say of the other what no honest end says.
+    /// Checks the outputs of an end, unless bytes were corrupted. Detecting corruption is the job
+    /// of TLS: without it, an end may report anything, reset its session, or blame its honest peer.
     fn judge(&mut self, at: usize) {
         let other = 1 - at;
         let observed = std::mem::take(&mut self.ends[at].observed);
@@ -56,7 +56,7 @@ impl Pair {
                 Observed::Message(class, body) => {
                     let direction = &mut self.directions[other];
                     let due = direction.due[class as usize].pop_front();
-                    let (number, due) = due.expect("nothing was due");
+                    let (number, due) = due.expect("no message was expected");
                     assert!(due == body, "message {number} is not the one that was sent");
                     direction.delivered[class as usize] = number;
                 }
@@ -66,10 +66,10 @@ impl Pair {
                     let is_early = due.is_some_and(|(due, _)| *due <= number);
                     assert!(!is_early, "{number} acknowledged, {delivered} delivered");
                 }
-                Observed::Lost => panic!("the session began anew"),
+                Observed::Lost => panic!("the session was lost"),
                 Observed::Closed(reason) => {
                     let is_fault = matches!(reason, CloseReason::Fault(_));
-                    assert!(!is_fault, "an honest end is accused: {reason:?}");
+                    assert!(!is_fault, "an honest end is reported as faulty: {reason:?}");
                 }
             }
         }
@@ -122,7 +122,7 @@ impl Pair {
         }
     }
 
-    /// Over a good connection everything arrives.
+    /// Reconnects, and asserts that all messages arrive over the healthy connection.
     fn settle(mut self) {
         if self.directions.iter().any(|direction| direction.is_broken) {
             return;
@@ -142,7 +142,7 @@ impl Pair {
         for direction in &self.directions {
             assert!(
                 direction.due.iter().all(VecDeque::is_empty),
-                "something did not arrive"
+                "a message did not arrive"
             );
         }
     }

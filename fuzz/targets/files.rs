@@ -1,5 +1,5 @@
-//! Whatever stands in a file that somebody hands to a program of this project: it is read, or
-//! refused with the reason.
+//! Parses arbitrary bytes as each kind of input file: a recording, a backup, a configuration or a
+//! scenario. The parser may return an error, but must not panic.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

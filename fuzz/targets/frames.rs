@@ -1,5 +1,5 @@
-//! Any bytes, in any pieces, before and after the introduction: an end tells what they are and
-//! never fails; what it keeps of them is bounded by what they are.
+//! Feeds arbitrary bytes to one end of a connection, in chunks of any size, before or after the
+//! handshake. The end must not panic, and its memory must stay bounded by the input.
 #![no_main]
 
 use arbitrary::Arbitrary;
@@ -28,7 +28,7 @@ fuzz_target!(|input: Input<'_>| {
         if end.is_closed() {
             return;
         }
-        // Whatever it answers is well formed and ends.
+        // Drain its replies, up to 64 records.
         for _ in 0..64 {
             if end.record().is_empty() {
                 break;

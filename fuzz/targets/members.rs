@@ -1,5 +1,5 @@
-//! A running cluster in which other nodes say anything to node 1: whatever decodes is handled
-//! without a panic or an overflow, and the node runs on.
+//! A running cluster in which node 1 receives arbitrary messages. It must handle every message that
+//! decodes without a panic or an overflow, and keep running.
 #![no_main]
 
 #[path = "../../core/tests/harness/mod.rs"]
@@ -19,20 +19,20 @@ enum Act {
     Wait {
         millis: u8,
     },
-    /// Other bytes stand in a message that is on its way.
+    /// Replaces some bytes of a message in flight.
     Alter {
         nth: u8,
         at: u16,
         removed: u8,
         inserted: Vec<u8>,
     },
-    /// A number in it is close to the largest.
+    /// Overwrites eight bytes of a message in flight with a number close to `u64::MAX`.
     Increase {
         nth: u8,
         at: u8,
         below_max: u8,
     },
-    /// Another message arrives in place of one that is on its way.
+    /// Replaces a whole message in flight.
     Replace {
         nth: u8,
         code: u8,
@@ -40,7 +40,7 @@ enum Act {
     },
 }
 
-/// Changes a message on its way to node 1, if what comes out is one.
+/// Changes a message in flight to node 1, unless the result does not decode.
 fn change(cluster: &mut Cluster, nth: u8, change: impl FnOnce(&mut u8, &mut Vec<u8>)) {
     let mut messages: Vec<&mut Message> = cluster.messages_to(1).collect();
     if messages.is_empty() {
@@ -96,7 +96,7 @@ fuzz_target!(|acts: Vec<Act>| {
                 });
             }
         }
-        // Time always passes, so that other messages are on their way.
+        // Advance the time after every act, so that new messages are in flight.
         cluster.run_for(1);
     }
     cluster.run_for(300);

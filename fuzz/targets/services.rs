@@ -1,5 +1,5 @@
-//! Transactions and sessions of three nodes, of which node 3 says anything: whatever decodes is
-//! handled without a panic or an overflow, and the others end each transaction alike.
+//! Transactions and sessions on three nodes, of which node 3 sends arbitrary messages. No message
+//! may cause a panic or an overflow, and nodes 1 and 2 must agree on each transaction's outcome.
 #![no_main]
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,9 +18,9 @@ use quorate_core::wire::codec;
 
 const NODES: u64 = 3;
 const LIAR: NodeId = NodeId(NODES);
-/// Sessions are in these.
+/// The number of buckets that the sessions use.
 const BUCKETS: u16 = 4;
-/// Messages that are delivered after one act: those that make more than this wait.
+/// The most messages delivered after one act. The rest stay queued.
 const DELIVERED_MAX: usize = 200;
 
 #[derive(Arbitrary, Debug)]
@@ -57,7 +57,7 @@ enum Act {
         is_about_sessions: bool,
         body: Vec<u8>,
     },
-    /// Other bytes stand in what node 3 sends next.
+    /// Replaces some bytes of the next message that node 3 sends.
     Alter {
         at: u8,
         removed: u8,
@@ -76,9 +76,9 @@ struct Simulation {
     log: State,
     sent: VecDeque<(NodeId, NodeId, Message)>,
     tickets: u64,
-    /// What nodes 1 and 2 have done with transactions of theirs.
+    /// The outcome, at nodes 1 and 2, of each transaction that one of them coordinates.
     ends: BTreeMap<TransactionId, bool>,
-    /// What node 3 says wrongly next.
+    /// The pending `Act::Alter` for the next message of node 3.
     lie: Option<(u8, u8, Vec<u8>)>,
 }
 
@@ -130,7 +130,7 @@ impl Simulation {
         simulation
     }
 
-    /// Appends a command to the log, and tells all nodes what they hear of that.
+    /// Applies a command as the next log entry, and passes the resulting state to all nodes.
     fn decide(&mut self, command: Command) -> Option<quorate_core::control::Outcome> {
         command.check().ok()?;
         let index = self.log.applied().0 + 1;
@@ -232,7 +232,7 @@ impl Simulation {
             let Some((from, to, message)) = self.sent.pop_front() else {
                 return;
             };
-            // Nobody else can be reached.
+            // Drop messages to nodes that do not exist.
             if !(1..=NODES).contains(&to.0) {
                 continue;
             }

@@ -1,5 +1,5 @@
-//! Whatever claims to be a statement: its tables are found, or it is said why not. What the analyser
-//! remembers of texts that differ in their literals changes no answer.
+//! Analyses arbitrary text as SQL. The analyser must return its tables or an error, and its cache
+//! of statements that differ only in their literals must not change the result.
 #![no_main]
 
 use std::sync::LazyLock;
@@ -15,7 +15,7 @@ const DIALECTS: [SqlDialect; 4] = [
     SqlDialect::Sqlite,
 ];
 
-/// Bytes above 127 stand for these, so that statements are found sooner.
+/// Bytes above 127 map to these tokens, so that the fuzzer finds valid statements sooner.
 #[rustfmt::skip]
 const WORDS: [&str; 64] = [
     "select", "from", "where", "insert into", "values", "update", "set", "delete from", "join", "on",

@@ -138,7 +138,11 @@ impl Cluster {
     async fn until(&self, what: &str, is_so: impl AsyncFn() -> bool) {
         let end = Instant::now() + Duration::from_secs(30);
         while !is_so().await {
-            assert!(Instant::now() < end, "not so: {what}\n{}", self.read("log"));
+            assert!(
+                Instant::now() < end,
+                "timed out: {what}\n{}",
+                self.read("log")
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -398,7 +402,7 @@ async fn agent_whose_address_is_in_use_stops_no_program() {
 }
 
 #[tokio::test]
-async fn children_of_a_lost_command_that_is_given_up_end_with_it() {
+async fn children_of_a_lost_command_that_times_out_are_killed_with_it() {
     let mut cluster = Cluster::new("[1, 2]").await;
     let _writer = cluster.role("writer").await;
     let lost = "['sh', '-c', 'while [ -e log ]; do sleep 1; done & echo $! > child; wait']\n\

@@ -129,7 +129,7 @@ fn certs_does_not_quote_a_malformed_key() {
         succeeds("new --cluster demo --nodes 1", out);
         let key = fs::read_to_string(out.join(file)).expect("a key");
         let secret = key.lines().nth(1).expect("a line of the key");
-        // What stands before an empty line counts as a header.
+        // The PEM parser treats the lines before an empty line as headers.
         let broken = key.replace(secret, &format!("{secret}\n"));
         fs::write(out.join(file), broken).expect("there is room");
         let text = fails("renew", out);
@@ -237,7 +237,7 @@ fn failed_write_leaves_no_file() {
 }
 
 #[test]
-fn certs_renew_loses_no_serial_number_unnoticed() {
+fn certs_renew_reports_a_damaged_or_missing_old_certificate() {
     let directory = tempfile::tempdir().expect("a directory");
     let (out, file) = (directory.path(), directory.path().join("n2/node.pem"));
     succeeds("new --cluster demo --nodes 2", out);
@@ -274,7 +274,7 @@ fn authority_that_is_appended_without_a_line_break_is_refused() {
 }
 
 #[test]
-fn key_of_another_authority_is_named() {
+fn certs_add_refuses_the_key_of_another_authority() {
     let directory = tempfile::tempdir().expect("a directory");
     let [ours, other] = ["ours", "other"].map(|it| directory.path().join(it));
     for out in [&ours, &other] {

@@ -124,7 +124,7 @@ fn process(directory: &Path, line: &str) -> Command {
     command
 }
 
-/// All that the command prints, as an error if it fails.
+/// Runs a command and returns its stdout and stderr, as `Err` if it fails.
 async fn quorate(directory: &Path, line: &str) -> Result<String, String> {
     let output = process(directory, line).output().await.expect("it runs");
     let text = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
@@ -217,7 +217,7 @@ async fn drain_waits_for_a_prepared_transaction() {
     assert_eq!(ended, Ok(TransactionOutcome::Committed));
 }
 
-/// Three of the five voters are left, so only the role speaks against stopping the node.
+/// Three of the five voters are left, so only the role makes it unsafe to stop the node.
 #[tokio::test]
 async fn repeated_drain_fails_while_the_successor_of_its_role_is_silent() {
     let cluster = Cluster::configured(5, |it| {
@@ -303,7 +303,7 @@ async fn only_voter_is_not_drained() {
     let text = cluster
         .ask("drain", "n1")
         .await
-        .expect_err("nobody is left");
+        .expect_err("no other voter exists");
     assert!(
         text.contains("only voter") && !cluster.nodes[0].is_draining(),
         "{text}"
@@ -414,7 +414,7 @@ async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
     // The second round shows that the advice works: n9 was removed again.
     for _ in 0..2 {
         let added = cluster.ask("members", "--add n9@127.0.0.1:1").await;
-        let text = added.expect_err("nobody listens there");
+        let text = added.expect_err("nothing listens there");
         assert!(text.contains("n9 is admitted again"), "{text}");
         let undo = text.rsplit('`').nth(1).expect("advice");
         cluster.ask("members", undo).await.expect("a quorum");
@@ -607,7 +607,7 @@ async fn leader_transfer_moves_leadership_while_events_are_followed() {
     let mut lines = BufReader::new(follow.stdout.take().expect("a pipe")).lines();
     let mut next_number = async || {
         let line = with_timeout(&TokioRuntime::default(), "an event", lines.next_line()).await;
-        let event = parse(&line.expect("text").expect("it goes on"));
+        let event = parse(&line.expect("text").expect("another event follows"));
         event["number"].as_u64().expect("a number")
     };
     let mut last = next_number().await;

@@ -82,7 +82,7 @@ fn initial_voter_that_waits_for_the_others_gets_no_advice() {
 }
 
 #[test]
-fn zones_that_fail_one_after_the_other_stop_nobody() {
+fn zones_that_fail_one_after_the_other_stop_no_node() {
     let stopped = |rebalances| {
         let all = advice(&format!(
             "nodes 9\nzones a b c a b c a b c\n{LIGHT}\
@@ -95,7 +95,7 @@ fn zones_that_fail_one_after_the_other_stop_nobody() {
 }
 
 #[test]
-fn majority_goes_on_after_two_crashes_in_a_row() {
+fn majority_keeps_running_after_two_crashes_in_a_row() {
     let text = format!(
         "nodes 5\n{LIGHT}config split_brain keep-majority\n\
          at 5s crash n5\nat 14s crash n4\nend at 35s"

@@ -214,7 +214,7 @@ fn diff_matches_an_equal_trace_file_and_finds_a_truncated_one() {
     let value: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!(value["difference"]["number"], 300);
     assert_eq!(value["difference"]["kind"], "end");
-    assert_eq!(code(&["diff", &plan]), Some(2), "with what?");
+    assert_eq!(code(&["diff", &plan]), Some(2), "nothing to compare with");
     assert_eq!(
         code(&["diff", &plan, "--against-trace", &plan]),
         Some(2),
@@ -350,7 +350,7 @@ fn a_mark_that_is_never_reached_fails_only_when_asked() {
     assert_eq!(code(&["soak", "--seeds", "1", "--marks", "all"]), Some(1));
 }
 
-/// Runs a scenario that passes, and returns what is printed.
+/// Runs a scenario that passes, and returns its output.
 fn printed(scenario: &str, options: &[&str]) -> String {
     let mut child = Command::new(env!("CARGO_BIN_EXE_sim"))
         .args([&["run", "-"], options].concat())
@@ -368,7 +368,7 @@ fn printed(scenario: &str, options: &[&str]) -> String {
 }
 
 #[test]
-fn run_warns_of_a_fault_that_no_write_meets() {
+fn run_warns_of_a_fault_after_the_last_write() {
     let late = "nodes 3\nat 3s crash n1 n2 n3\nexpect gap <= 500ms\nend at 5s\n";
     let warning = "`crash n1` at 3s hits no writes: clients stop at 2s, 3s before the end";
     let out = printed(late, &["--quiet"]);
@@ -504,7 +504,7 @@ fn timeline_says_that_a_fault_comes_before_its_node_has_started() {
 }
 
 #[test]
-fn timeline_tells_a_restart_from_a_leave() {
+fn timeline_distinguishes_a_restart_from_a_leave() {
     let out = printed(
         "nodes 3\nat 1s crash n1 n2\nat 2s restart all\nend at 5s",
         &[],
@@ -627,7 +627,7 @@ fn timeline_names_the_groups_of_a_partition() {
 }
 
 #[test]
-fn run_warns_of_a_seed_that_drew_again() {
+fn run_warns_when_a_seed_redraws_its_plan() {
     let scenario = "nodes 2\nbetween 1s and 90s crash n2\nexpect down n2 by 4s\n";
     for seeds in ["seed 1", "seeds 1..2"] {
         let text = format!("{scenario}{seeds}");

@@ -63,7 +63,8 @@ fn without_leases_no_clock_makes_a_read_stale() {
     }
 }
 
-/// As in a rolling restart that changes these keys, the leader counts on more than others promise.
+/// As in a rolling restart that changes these keys, the leader's election timeout is longer than
+/// that of its followers.
 #[test]
 fn voters_with_other_settings_make_no_read_stale() {
     for leases_on in ["", " on n1"] {

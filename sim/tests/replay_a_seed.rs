@@ -47,7 +47,7 @@ fn run(seed: u64) -> Failure {
 #[test]
 fn seed_that_finds_a_bug_replays_it_exactly() {
     let found = run(7);
-    // Its seed, the checker, and the last events.
+    // Prints the seed, the violated checker, and the last events.
     println!("{found}");
     assert!(found.to_string().contains("in all accounts, not 400"));
     assert!(!found.report().timeline.is_empty());

@@ -41,9 +41,9 @@ fn quiet_cluster_closes_no_connection_as_idle() {
     assert!(!report.marks.has(Mark::HalfOpenClosed));
 }
 
-/// Had the leader promoted n2 and n3 before their joins were durable, nobody could be elected.
+/// Had the leader promoted n2 and n3 before their joins were durable, no node could be elected.
 #[test]
-fn cluster_goes_on_after_joining_nodes_crash_with_stalled_disks() {
+fn cluster_recovers_after_joining_nodes_crash_with_stalled_disks() {
     let text = "scenario \"joins\"\nnodes 3\nvoters 1\nconfig bootstrap agreed\n\
                 clients 1 every 150ms\nnetwork latency 10ms\nat 5s join n2 n3\n\
                 at 5100ms disk n2 stall ; disk n3 stall\n\
@@ -54,7 +54,7 @@ fn cluster_goes_on_after_joining_nodes_crash_with_stalled_disks() {
 
 /// The first placement takes 256 entries, each of which leaves no room for a write.
 #[test]
-fn writes_go_on_between_placements_of_sessions_that_fill_the_backlog() {
+fn writes_continue_between_placements_of_sessions_that_fill_the_backlog() {
     let text = "scenario \"placements\"\nnodes 3\nconfig raft.uncommitted_bytes_max 295\n\
                 network latency 10ms\nclients 1 every 100ms from 1s\nsessions 1 every 200ms\n\
                 heal at 1s\nend at 20s\nexpect gap <= 1s";
@@ -75,7 +75,7 @@ fn majority_with_one_slow_disk_elects_a_leader() {
     assert!(report.totals.terms < 30, "{:?}", report.totals);
 }
 
-/// The leader keeps its place at the first report of the stall, because all disks are slow then.
+/// The leader does not hand over at the first report of the stall, because all disks are slow then.
 #[test]
 fn leader_whose_disk_stays_stalled_hands_over_when_the_others_recover() {
     let text = "scenario \"stall\"\nnodes 3\nclients 2 every 150ms\nzombies none\nreaders none\n\
@@ -251,7 +251,7 @@ fn dial_that_a_stall_holds_beyond_its_timeout_fails_after_the_stall() {
 
 /// The application dials too, and the runtime does not report those failures to the node.
 #[test]
-fn node_gets_no_more_failures_than_it_has_dialled() {
+fn node_gets_no_more_dial_failures_than_it_has_dials() {
     let text = "nodes 3\nclients none\nzombies none\nreaders none\nnetwork latency 20ms\n\
                 senders 2 every 50ms, large 0%\nevery 30ms from 2s to 8s reset n1 <-> n2\n\
                 at 3s crash n3 for 4s\nheal at 9s\nend at 35s";
@@ -373,7 +373,7 @@ fn bytes_behind_a_bandwidth_limit_do_not_wait_when_it_has_ended() {
     }
 }
 
-/// n3 is silent for n1, but n2 still reaches it.
+/// n1 receives nothing from n3, but n2 still reaches n3.
 #[test]
 fn leader_with_a_stalled_disk_hands_over_although_it_is_cut_from_a_voter() {
     notices(
@@ -520,7 +520,7 @@ fn disk_stall_under_frequent_reads_ends_without_a_burst_of_replies() {
 }
 
 #[test]
-fn timeline_tells_a_failed_sync_from_a_crash() {
+fn timeline_distinguishes_a_failed_sync_from_a_crash() {
     let text = "nodes 3\nat 2s disk n3 error\nend at 6s";
     let plan = Scenario::parse("halt", text).unwrap().plan(1).unwrap();
     let report = des::run(&plan, Options { timeline: true });
@@ -549,7 +549,7 @@ fn repeated_partitions_damp_only_the_side_without_a_quorum() {
 }
 
 /// Runs three nodes, of which n1 leads. Each `ask … write` has 16 000 bytes, which is more than a
-/// scenario can say. Returns the timeline.
+/// scenario can specify. Returns the timeline.
 fn with_large_writes(events: &str) -> String {
     let text = format!(
         "nodes 3

@@ -1,4 +1,4 @@
-"""What several scripts here need: our programs, Debian's packages, and a network of namespaces."""
+"""Helpers shared by these scripts: our programs, Debian's packages, and a network of namespaces."""
 
 import os
 import signal
@@ -76,7 +76,7 @@ class Network:
         return f"10.213.{self.number}.{node}"
 
     def __enter__(self):
-        # A run that was killed has left its own.
+        # Remove the namespaces that a killed run has left behind.
         self.__exit__()
         run("ip", "link", "add", self.name, "type", "bridge")
         run("ip", "addr", "add", f"{self.address(254)}/24", "dev", self.name)
@@ -94,7 +94,7 @@ class Network:
     def __exit__(self, *_):
         self.kill(*self.nodes)
         for node in self.nodes:
-            # With its namespace it would go a little later.
+            # Deleting the namespace would remove the link too, but only a little later.
             run("ip", "link", "del", self.space(node), check=False)
             run("ip", "netns", "del", self.space(node), check=False)
         for bridge in self.name, self.apart:
@@ -114,7 +114,7 @@ class Network:
         run("ip", "link", "set", self.space(node), "down" if cuts else "up")
 
     def split(self, nodes):
-        """From now on these nodes reach each other, and nobody else."""
+        """Partitions these nodes from all others."""
         run("ip", "link", "add", self.apart, "type", "bridge")
         run("ip", "link", "set", self.apart, "up")
         for node in nodes:

@@ -26,10 +26,10 @@ now() { echo $((${EPOCHREALTIME/./} / 1000)); }
 "$quorate" certs add operator-anna --out "$dir/certs" >/dev/null
 port=$((20000 + RANDOM % 10000))
 
-# Where node $1 listens.
+# The listen address of node $1.
 at() { echo "127.0.0.1:$((port + $1))"; }
 
-# Runs node $1, and waits for nothing. What is written to $dir/n1.in is the input of node 1.
+# Starts node $1 in the background. Node 1 reads its standard input from the FIFO $dir/n1.in.
 # If there is a program $dir/3, node 3 runs that one.
 start() {
     [ -p "$dir/n$1.in" ] || mkfifo "$dir/n$1.in"
@@ -50,7 +50,7 @@ await() {
     done
 }
 
-# Waits until the last word of each node that runs is that one and the same node leads.
+# Waits until the last status line of every running node shows the status $1 and the same leader.
 agree() {
     local said node
     has_agreed() {

@@ -80,7 +80,7 @@ pub struct DelayedReader<S: Runtime> {
     runtime: S,
     reader: S::Reader,
     delay: Duration,
-    /// What has arrived, and when it may be read.
+    /// The received bytes, and when they may be read.
     held: (Vec<u8>, Time),
 }
 
@@ -104,7 +104,7 @@ impl<S: Runtime> Reader for DelayedReader<S> {
 }
 
 impl<S: Runtime, const N: usize> Runtime for BrokenLink<S, N> {
-    /// With the number of accepts that still fail.
+    /// A listener, with the number of `accept` calls that still have to fail.
     type Listener = (S::Listener, AtomicU32);
     type Stream = (S::Stream, Duration);
     type Reader = DelayedReader<S>;

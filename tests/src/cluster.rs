@@ -96,7 +96,7 @@ pub async fn with_timeout<S: Runtime, T: Send>(
     work: impl Future<Output = T> + Send,
 ) -> T {
     let Some(result) = runtime.within(TIMEOUT, work).await else {
-        panic!("{what}: not within {TIMEOUT:?}");
+        panic!("{what}: timed out after {TIMEOUT:?}");
     };
     result
 }
@@ -178,6 +178,6 @@ pub async fn wait_for_status<S: Runtime, T: Send>(
     };
     match runtime.within(TIMEOUT, reached).await {
         Some(found) => found,
-        None => panic!("not within {TIMEOUT:?}: {:?}", manager.status().await),
+        None => panic!("timed out after {TIMEOUT:?}: {:?}", manager.status().await),
     }
 }

@@ -7,10 +7,10 @@ use quorate_runtime::runtime::Runtime;
 
 use crate::cluster::TIMEOUT;
 
-/// Sends bytes and reads all that comes back.
+/// Sends bytes and reads the whole response.
 ///
 /// # Panics
-/// When nobody answers in time.
+/// When no response arrives in time.
 pub async fn exchange<S: Runtime>(at: SocketAddr, bytes: Vec<u8>) -> String {
     let round_trip = move || {
         let mut stream = TcpStream::connect(at).expect("it listens");

@@ -1,4 +1,4 @@
-//! What the tests of Quorate share: certificates, nodes in temporary directories, timeouts, and
+//! Shared test helpers: certificates, nodes in temporary directories, timeouts, and
 //! untrusted clients.
 //!
 //! The tests reach nodes through the public API only and never sleep: they await an event, and a

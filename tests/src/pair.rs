@@ -21,7 +21,7 @@ pub struct Pair<S: Runtime, T: Runtime> {
     pub a: ClusterNetworkManager<S>,
     /// The node [`B`], which accepts.
     pub b: ClusterNetworkManager<T>,
-    /// Where `b` is reached.
+    /// The address of `b`.
     pub address: SocketAddr,
     test_cluster: TestCluster,
     adjust: fn(&mut Config),
@@ -97,7 +97,7 @@ impl<S: Runtime, T: Runtime> Pair<S, T> {
     /// The next message at `b`.
     ///
     /// # Panics
-    /// When none comes in time.
+    /// When no message arrives in time.
     pub async fn next(&self) -> Vec<u8> {
         let messages = self.b.messages();
         let next = with_timeout(&T::default(), "message", messages.next()).await;

@@ -143,7 +143,7 @@ impl UntrustedClient {
     /// Reads the node's hello, and returns the process number in it.
     ///
     /// # Errors
-    /// When the node closes the connection before it says hello.
+    /// When the node closes the connection before it sends its hello.
     pub fn process(&mut self, link: &mut Link, session: &mut Session) -> io::Result<u64> {
         loop {
             if let Some(hello) = link.peer() {

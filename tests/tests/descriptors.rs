@@ -1,6 +1,6 @@
-//! A process that runs out of file descriptors: its node waits for one, and goes on.
+//! A process runs out of file descriptors: its node waits for a free one, and then continues.
 //!
-//! The limit holds for a whole process, so each test runs itself again in one of its own.
+//! The limit applies to a whole process, so each test reruns itself in a child process.
 #![cfg(unix)]
 
 use std::env;
@@ -39,7 +39,7 @@ fn take_all() -> Vec<File> {
     std::iter::from_fn(|| File::open("/dev/null").ok()).collect()
 }
 
-async fn node_goes_on_without_descriptors<S: Runtime>() {
+async fn node_survives_without_descriptors<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let node = test_cluster.node::<S>(1, 1);
@@ -51,7 +51,7 @@ async fn node_goes_on_without_descriptors<S: Runtime>() {
     let taken = take_all();
     for _ in 0..100 {
         let proposed = node.propose(Command::Barrier).await;
-        let applied = proposed.expect("the node goes on");
+        let applied = proposed.expect("the node keeps running");
         applied.outcome.expect("it is done");
     }
     drop(taken);
@@ -84,7 +84,7 @@ async fn first_segment_waits_for_a_descriptor<S: Runtime>() {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_tokio() {
     if !run_limited("on_tokio") {
-        node_goes_on_without_descriptors::<TokioRuntime>().await;
+        node_survives_without_descriptors::<TokioRuntime>().await;
         first_segment_waits_for_a_descriptor::<TokioRuntime>().await;
     }
 }
@@ -92,7 +92,7 @@ async fn on_tokio() {
 #[tokio::test]
 async fn on_smol() {
     if !run_limited("on_smol") {
-        node_goes_on_without_descriptors::<SmolRuntime>().await;
+        node_survives_without_descriptors::<SmolRuntime>().await;
         first_segment_waits_for_a_descriptor::<SmolRuntime>().await;
     }
 }

@@ -1,7 +1,7 @@
-//! The host's log subscriber panics, as a common one does on a full disk. The node halts and says
-//! so, instead of living on without one of its tasks.
+//! The host's log subscriber panics, as a common one does on a full disk. The node halts and
+//! reports it, instead of running on without one of its tasks.
 //!
-//! A subscriber holds for a whole process, so this file has one test.
+//! A subscriber is global to the process, so this file has one test.
 
 use std::io;
 use std::path::Path;

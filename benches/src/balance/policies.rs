@@ -17,7 +17,7 @@ pub struct ServerLoads<'a> {
     pub pending: &'a dyn Fn(usize) -> usize,
 }
 
-/// What a policy keeps with a request.
+/// The state that a policy attaches to a request.
 pub enum Token {
     Ours(InFlight<()>),
     Theirs { server: usize, since: Nanos },

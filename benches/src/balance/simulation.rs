@@ -14,7 +14,7 @@ const MEAN_WORK_NS: f64 = 10_000_000.0;
 /// The cap on recorded latencies. A request that times out is recorded with this value.
 const LATENCY_MAX: Nanos = 20 * SECOND;
 
-/// What happens to the servers.
+/// The servers' behaviour and the load in one scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub name: &'static str,
@@ -26,7 +26,7 @@ pub struct Scenario {
     pub fails_fast: bool,
     /// The last server joins at second 10, and is three times slower for 3 s.
     pub joins_cold: bool,
-    /// A third of the servers stop answering at second 10; membership finds it 3 s later.
+    /// A third of the servers stop answering at second 10; membership detects it 3 s later.
     pub third_dies: bool,
     /// How old gossiped scores are.
     pub gossip_age: Nanos,
@@ -60,7 +60,7 @@ pub struct Outcome {
     pub p50: f64,
     pub p99: f64,
     pub p999: f64,
-    /// The most that one server got in one second, over its share by capacity.
+    /// The highest ratio of a server's requests in one second to its share by capacity.
     pub busiest: f64,
     /// Failed or timed-out requests per 1000 recorded latencies.
     pub failed: f64,
@@ -217,7 +217,7 @@ impl Simulation<'_> {
             .push(Reverse(Scheduled(at, self.sequence, event)));
     }
 
-    /// Requests per nanosecond that all servers can do.
+    /// The total capacity of all servers, in requests per nanosecond.
     fn capacity(&self) -> f64 {
         let slowed = if self.scenario.has_antagonists {
             0.9 + 0.1 / 3.0

@@ -1,4 +1,4 @@
-//! chitchat 0.13 beside the others: it brings its own tasks and randomness, so it runs on a paused
+//! chitchat 0.13 as a contender. It has its own tasks and randomness, so it runs on a paused
 //! tokio clock and its own channels, and is repeatable only statistically.
 
 use std::net::SocketAddr;

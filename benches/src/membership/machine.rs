@@ -8,7 +8,7 @@ use quorate_core::time::Time;
 /// The number of a node in the network, from 0.
 pub type Node = usize;
 
-/// What a machine does in one step.
+/// The outputs of one step of a machine.
 #[derive(Debug)]
 pub struct Out<T> {
     /// Packets, as bytes.
@@ -76,7 +76,7 @@ pub enum Detector {
 
 /// A contender.
 pub trait Machine: Sized {
-    /// What its timers carry.
+    /// The payload of its timers.
     type Timer;
 
     /// Its name in the figures.

@@ -53,13 +53,13 @@ impl<T> Ord for Entry<T> {
     }
 }
 
-/// What is wrong with a node.
+/// The faults of a node.
 #[derive(Clone, Copy, Debug, Default)]
 struct Condition {
     crashed: bool,
     /// Receives nothing.
     deaf: bool,
-    /// Until then its packets in both directions wait.
+    /// Its packets in both directions are delayed until this time.
     blocked_until: Time,
 }
 
@@ -78,9 +78,9 @@ pub struct Traffic {
 pub struct Net<M: Machine> {
     /// The simulated time.
     pub now: Time,
-    /// What was sent so far.
+    /// The traffic so far.
     pub traffic: Traffic,
-    /// What the machines announced: when, who, what.
+    /// The events that the machines reported, each with its time and its reporting node.
     pub events: Vec<(Time, Node, Event)>,
     machines: Vec<M>,
     conditions: Vec<Condition>,
@@ -88,7 +88,7 @@ pub struct Net<M: Machine> {
     sequence: u64,
     random: Random,
     loss_permille: u16,
-    /// True when packets from the first to the second vanish.
+    /// Returns true if packets from the first node to the second are dropped.
     cut: Option<fn(Node, Node) -> bool>,
     /// The number of machines that see every node as alive.
     complete: usize,
@@ -114,7 +114,7 @@ impl<M: Machine> Net<M> {
         }
     }
 
-    /// A cluster in which everyone knows everyone, as if it had run for a while.
+    /// A cluster with complete member lists, as if it had run for a while.
     pub fn settled(setup: &Setup) -> Net<M> {
         let mut net = Net::new(setup);
         for node in 0..setup.size {
@@ -154,7 +154,7 @@ impl<M: Machine> Net<M> {
         self.conditions[node].deaf = deaf;
     }
 
-    /// The node's packets in both directions wait; its timers do not.
+    /// Delays the node's packets in both directions. Its timers keep running.
     pub fn block(&mut self, node: Node, span: Duration) {
         self.conditions[node].blocked_until = self.now + span;
     }
@@ -164,7 +164,7 @@ impl<M: Machine> Net<M> {
         self.loss_permille = permille;
     }
 
-    /// Which packets vanish.
+    /// Sets the predicate that selects the packets to drop.
     pub fn set_cut(&mut self, cut: Option<fn(Node, Node) -> bool>) {
         self.cut = cut;
     }

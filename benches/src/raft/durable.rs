@@ -1,5 +1,5 @@
-//! Proposals on a real disk: a whole node, a single voter, beside a plain file to which each is
-//! written and synced by itself.
+//! Proposals on a real disk: a whole node as the only voter, against a plain file that writes and
+//! syncs each proposal separately.
 //!
 //! The log is the runtime's own, in the system's temporary directory (`TMPDIR` names another, which
 //! must be on a disk). Each write to it is one `write` and one `fdatasync`.

@@ -5,7 +5,7 @@
 //! * `lan`: the leader of three dies, right after a heartbeat, which is the worst moment, or at any
 //!   moment; 0.2 to 1.0 ms one way, timeouts of 150 to 300 ms.
 //!
-//! An election is over when a node leads in a later term.
+//! An election ends when a node leads in a later term.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub enum LeaderCrash {
     AfterHeartbeat,
     /// At any moment.
     AnyMoment,
-    /// At any moment; its system closes its connections.
+    /// At any moment, and its operating system closes its connections.
     Closed,
 }
 

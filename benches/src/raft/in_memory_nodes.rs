@@ -91,7 +91,7 @@ impl InMemoryNodes {
         self.step(at, up);
     }
 
-    /// Whether all have applied that a leader holds the role.
+    /// Whether all nodes have applied the grant of the role to a leader.
     fn has_leader(&mut self) -> bool {
         let granted = |node: &Node| -> Option<(Peer, Epoch)> {
             let role = node.view().control().state().role(&primary())?;

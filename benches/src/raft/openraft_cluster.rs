@@ -1,10 +1,10 @@
 //! openraft 0.9 as its own cluster benchmark runs it: log and state machine in memory, calls in
 //! place of a network, on tokio, and many clients that each wait for one write at a time.
 //!
-//! It has no call that takes several proposals: what goes into one message is what clients asked
-//! for at the same time. A batch of B is therefore B clients. Where its own benchmark is less
-//! favourable to it than it could be, this one follows the machines it stands beside: entries are
-//! shared, not copied, there are no snapshots, and a message takes as many entries as theirs.
+//! openraft has no call that takes several proposals: it batches those that clients make at the
+//! same time. A batch of B is therefore B clients. Where its own benchmark puts it at a
+//! disadvantage, this one matches the other contenders: entries are shared, not copied, there are
+//! no snapshots, and a message holds as many entries as theirs.
 
 mod router;
 mod store;
@@ -22,7 +22,7 @@ use router::Router;
 use store::{Log, NullStateMachine};
 
 openraft::declare_raft_types!(
-    /// Bytes go in, nothing comes back.
+    /// Requests are bytes, and responses are empty.
     pub Types:
         D = Bytes,
         R = (),

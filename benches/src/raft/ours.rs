@@ -18,7 +18,7 @@ pub struct Ours {
     outbox: Outbox<Message>,
     /// Messages that the node sent to itself and has not processed yet.
     to_self: VecDeque<Message>,
-    /// Proposed since the last flush, and when.
+    /// The proposals since the last flush, and their time.
     proposed: (Time, Vec<Payload>),
 }
 

@@ -1,5 +1,5 @@
-//! Partial partitions: in how many windows of 100 ms something is committed, and how many terms
-//! pass, for 30 s from the cut on.
+//! Partial partitions: the share of 100 ms windows with a commit, and the number of terms that
+//! pass, in the 30 s after the cut.
 //!
 //! A client proposes every 10 ms to every node that believes it leads.
 
@@ -37,7 +37,7 @@ const GOAL: Option<(f64, f64)> = Some((99.0, 2.0));
 
 const CASES: [Case; 7] = [
     Case {
-        // Each of the two beside the leader has one more node behind it.
+        // The leader and two followers form a clique. Each of those two reaches one more node.
         name: "A clique",
         nodes: 5,
         linked: &[(0, 1), (0, 2), (1, 2), (1, 3), (2, 4)],
@@ -46,7 +46,7 @@ const CASES: [Case; 7] = [
         goal: GOAL,
     },
     Case {
-        // The leader is at its end.
+        // The leader is at one end of the chain.
         name: "B chain",
         nodes: 3,
         linked: &[(0, 1), (1, 2)],
@@ -64,7 +64,7 @@ const CASES: [Case; 7] = [
         goal: GOAL,
     },
     Case {
-        // The leader is gone, and the hub lacks what is committed, so that no vote can be won.
+        // The leader is isolated, and the hub lacks committed entries, so no node can be elected.
         name: "D stale hub",
         nodes: 5,
         linked: &[(1, 2), (1, 3), (1, 4)],
@@ -143,7 +143,7 @@ impl Case {
         let settled =
             |network: &SimulatedNetwork<M>| network.alive().all(|(_, it)| it.commit() > 0);
         assert!(network.run(Time::ZERO + Duration::from_secs(60), settled));
-        // The cut meets the leader's periodic check of its quorum at any phase.
+        // The cut may fall at any phase of the leader's periodic quorum check.
         load(&mut network, Duration::from_millis(1000 + seed * 37 % 300));
         let (leader, _) = network.leader().expect("somebody committed something");
         let node_at = |position: Node| (leader + position) % self.nodes;

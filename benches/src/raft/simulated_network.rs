@@ -1,5 +1,5 @@
-//! The network of all contenders in simulated time: a latency drawn for each message, messages of
-//! one link in order, as TCP brings them, links that can be cut in one direction, and crashes.
+//! The simulated network of all contenders: a random latency for each message, in-order delivery
+//! on each link as with TCP, links that can be cut in one direction, and crashes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! raft-rs 0.7, driven as its documentation says, with ticks of a millisecond.
 //!
-//! Appends are batched and messages take a megabyte, without which the comparison would be unfair
-//! to it. It draws its election timeouts from the system: they are drawn from the seed instead,
-//! at the same moments.
+//! Appends are batched and a message may hold a megabyte; otherwise the comparison would be unfair
+//! to raft-rs. It normally draws its election timeouts from the system's random generator. Here
+//! they are drawn from the seed, at the same moments.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub struct Theirs<const SKIPS_COMMIT: bool = false> {
     next_tick: Time,
     timeout: (Duration, Duration),
     random: Random,
-    /// Its timeout is drawn anew when one of these changes.
+    /// The term and the role. The election timeout is redrawn when either changes.
     drawn_for: (u64, StateRole),
 }
 

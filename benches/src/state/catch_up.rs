@@ -1,4 +1,4 @@
-//! A new node fetches a large state on disk, while clients go on writing.
+//! A new node fetches a large state on disk, while clients keep writing.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -87,7 +87,7 @@ pub async fn serve(manager: &ClusterNetworkManager, home: &Path) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let installed = manager.get_all_metrics().node.raft.snapshots_installed;
-    // Renamed, so that nobody reads half of it.
+    // The rename is atomic, so a reader never sees a partial file.
     let file = home.join(CAUGHT_UP);
     std::fs::write(file.with_extension("new"), installed.to_string()).expect("written");
     std::fs::rename(file.with_extension("new"), file).expect("renamed");

@@ -1,5 +1,5 @@
-//! etcd, as Debian ships it, over gRPC by `tonic`. Its three messages are written by hand, because
-//! their compiler is a program of its own.
+//! etcd, as Debian ships it, over gRPC by `tonic`. Its three messages are encoded by hand, to avoid
+//! a dependency on `protoc`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -27,7 +27,7 @@ pub struct Etcd {
     each: Vec<Channel>,
 }
 
-/// So long that no request of a run under load is repeated.
+/// The retry interval under load. It is long enough that no request is repeated.
 const LOAD_PAUSE: Duration = Duration::from_secs(2);
 /// A client may notice a new leader this much too late, which would count as a part of the gap.
 const FAILOVER_PAUSE: Duration = Duration::from_millis(50);
@@ -178,7 +178,7 @@ impl Etcd {
         })
     }
 
-    /// The node that says that it leads.
+    /// The node that reports itself as the leader.
     async fn leader(&self) -> u64 {
         loop {
             for (node, channel) in (1..).zip(&self.each) {
@@ -228,7 +228,7 @@ fn command(home: &Path, node: u64, (client, peers): (&str, &[String])) -> Comman
 }
 
 /// Begins another attempt after each `pause`, because followers forward writes to a dead leader
-/// until they detect it. Earlier attempts go on, so a slow cluster still answers.
+/// until they detect it. Earlier attempts continue, so a slow cluster still answers.
 async fn operate(channel: Channel, pause: Duration, kind: Kind, id: u64, number: u64) {
     let (mut body, path) = (Vec::new(), if kind == Kind::Write { PUT } else { RANGE });
     field(1, &key(id), &mut body);

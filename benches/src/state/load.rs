@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use crate::comparison::quantile;
 
-/// What clients do.
+/// The operation that the clients repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Each client writes its own key.
@@ -56,7 +56,7 @@ pub fn key(client: u64) -> String {
     format!("own-{client}")
 }
 
-/// Runs the clients; `processor` tells the processor time that the nodes have used so far.
+/// Runs the clients. `processor` returns the CPU time that the nodes have used so far.
 pub async fn run<F>(
     load: &Load,
     processor: impl Fn() -> Duration,

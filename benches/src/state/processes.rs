@@ -74,13 +74,13 @@ impl Processes {
         self.all.lock().expect("no task panics")[place(node)] = process;
     }
 
-    /// The resident memory of all that run, in MiB.
+    /// The total resident memory of the running processes, in MiB.
     pub fn memory(&self) -> Vec<f64> {
         let all = self.all.lock().expect("no task panics");
         all.iter().flatten().map(Process::memory).collect()
     }
 
-    /// The processor time of all that run.
+    /// The total CPU time of the running processes.
     pub fn processor(&self) -> Duration {
         let all = self.all.lock().expect("no task panics");
         all.iter().flatten().map(|it| used_by(it.0.id())).sum()
@@ -102,7 +102,7 @@ fn used_by(process: u32) -> Duration {
     Duration::from_millis(ticks.sum::<u64>() * 10)
 }
 
-/// A port that nobody listens on.
+/// A free port.
 pub fn free_port() -> u16 {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.local_addr().expect("bound").port()

@@ -14,7 +14,7 @@ use super::certificates::Certificates;
 use super::{Stopwatch, now_ns, runtime};
 
 const B: NodeId = NodeId(2);
-/// Messages handed over at once.
+/// The number of messages in one batch.
 const BATCH: u64 = 512;
 const TIMEOUT: Duration = Duration::from_secs(20);
 

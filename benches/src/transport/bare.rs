@@ -122,7 +122,7 @@ fn finish(pipe: &mut Pipe, record: &[u8]) {
     pipe.flush();
 }
 
-/// The frames of a record.
+/// Calls `each` with the body of every frame in a record.
 pub fn frames(mut record: &[u8], mut each: impl FnMut(&[u8])) {
     while let Some((len, _)) = record.split_first_chunk() {
         let len = usize::try_from(u64::from_le_bytes(*len)).expect("short");
@@ -150,7 +150,7 @@ pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
     });
 }
 
-/// One queue in front of the socket, filled up to a mebibyte: bulk and urgent frames as they come.
+/// Sends bulk and urgent frames through one FIFO queue, which is kept filled to 1 MiB.
 pub fn urgent(certificates: &Certificates, span: Duration, rate: Option<u32>) -> (Vec<u64>, f64) {
     let sending = |mut pipe: Pipe| {
         let bulk = vec![7; BULK_BYTES];

@@ -44,7 +44,7 @@ impl Pipe {
         self.waiting = 0;
     }
 
-    /// Delivers the records that are complete with these bytes, or were before.
+    /// Feeds `bytes` to TLS and delivers all complete records, including those buffered earlier.
     fn open(&mut self, mut bytes: &[u8], mut deliver: impl FnMut(&[u8])) {
         loop {
             let mut reader = self.tls.reader();

@@ -26,7 +26,7 @@ pub async fn listen(address_tx: oneshot::Sender<SocketAddr>) -> TcpListener {
     listener
 }
 
-/// Messages from one end to the other until the last is acknowledged.
+/// Sends messages from one end to the other, until the last is acknowledged.
 pub fn one_way(certificates: &Certificates, len: usize, count: u64) {
     let (address_tx, address) = oneshot::channel();
     let sending = async {
@@ -150,7 +150,7 @@ pub fn ping_pong(certificates: &Certificates, len: usize, count: u64) -> Vec<u64
     ask(certificates, len, count, 1)
 }
 
-/// Urgent messages, with or without bulk beside them: how long each took, and the rate of all.
+/// Sends urgent messages, with or without bulk. Returns their latencies and the total byte rate.
 pub fn urgent(
     certificates: &Certificates,
     span: Duration,

@@ -42,7 +42,7 @@ const BYTES: [Measure; 1] = [more("", "B/s")];
 
 /// 1 Gbit/s in bytes per second.
 const GIGABIT: u32 = 125_000_000;
-/// Requests under way at once.
+/// The number of concurrent requests.
 const CONCURRENCY: u64 = 64;
 
 /// One row of the table.
@@ -50,11 +50,11 @@ const CONCURRENCY: u64 = 64;
 pub enum Row {
     /// One-way messages of this size in bytes, measured in messages per second.
     OneWay(usize),
-    /// Requests and replies, many under way.
+    /// Many concurrent requests and replies.
     Requests,
     /// One request at a time.
     PingPong,
-    /// Urgent messages beside bulk, as fast as the machine goes or over a slower wire.
+    /// Urgent messages alongside bulk traffic, at full speed or over a rate-limited link.
     Urgent(Option<u32>),
     /// One-way messages of this size in bytes, measured in bytes per second.
     Bulk(usize),

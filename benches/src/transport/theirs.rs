@@ -1,4 +1,4 @@
-//! What others offer for the same task, each as its documentation shows it, over mutual TLS 1.3
+//! Other libraries for the same task, each used as its documentation shows, over mutual TLS 1.3
 //! with the same certificates: gRPC (`tonic`), QUIC (`quinn`), calls (`tarpc`).
 
 pub mod calls;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::now_ns;
 
-/// Between two urgent messages.
+/// The interval between two urgent messages.
 const URGENT_EVERY: Duration = Duration::from_micros(250);
 
-/// Bytes of an urgent message.
+/// The size of an urgent message.
 pub const URGENT_BYTES: usize = 64;
-/// Bytes of a message of the bulk.
+/// The size of a bulk message.
 pub const BULK_BYTES: usize = 16_000;
 
 /// The latencies of urgent messages, and the total bytes received.

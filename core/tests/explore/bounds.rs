@@ -1,4 +1,4 @@
-//! How far an exploration goes.
+//! The bounds of an exploration.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ impl Bounds {
         VoterChange { add, remove }
     }
 
-    /// Whether the nodes differ in nothing but their numbers.
+    /// Whether the nodes differ only in their numbers.
     pub(crate) fn is_symmetric(&self) -> bool {
         let all_vote = self.voters == self.initial_states.len() && self.changes == 0;
         all_vote

@@ -41,7 +41,7 @@ pub(crate) struct Effects {
     pub(crate) committed: Vec<Entry>,
 }
 
-/// What can happen to a machine.
+/// An input to a machine.
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub(crate) enum Event {
     /// The timer of its role fires: an election begins, or a leader fails its quorum check.
@@ -60,7 +60,7 @@ pub(crate) enum Event {
     Deliver(Packet),
     /// The oldest write becomes durable.
     Sync,
-    /// The process dies with what is not durable, and starts again.
+    /// The process crashes, loses its unsynced writes, and restarts.
     Crash,
 }
 

@@ -22,7 +22,7 @@ pub(crate) struct Envelope {
 
 pub(crate) type Packet = Shared<Envelope>;
 
-/// What was ever sent to one node.
+/// All packets ever sent to one node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Inbox {
     /// The sum of the packets' hashes, which does not depend on the order of insertion.

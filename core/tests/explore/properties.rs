@@ -23,12 +23,9 @@ pub(crate) fn of(bounds: &Bounds) -> Vec<Property<Explorer>> {
             "committed entries are durable on a majority",
             committed_is_durable,
         ),
-        Property::always("a leader holds what was committed", leaders_are_complete),
+        Property::always("a leader holds all committed entries", leaders_are_complete),
         Property::sometimes("a leader is elected in the last term", leads_in_last_term),
-        Property::sometimes(
-            "everyone knows what was committed",
-            all_know_the_commit_index,
-        ),
+        Property::sometimes("all nodes know the commit index", all_know_the_commit_index),
     ]);
     if bounds.crashes > 0 {
         let name = "a crash comes between a vote's write and its durability";
@@ -36,7 +33,7 @@ pub(crate) fn of(bounds: &Bounds) -> Vec<Property<Explorer>> {
     }
     if bounds.changes > 0 {
         all.push(Property::sometimes(
-            "a change of the voters is over",
+            "a change of the voters completes",
             |_, c: &Cluster| c.committed_log.iter().any(ends_a_change),
         ));
     }
@@ -53,7 +50,7 @@ pub(crate) fn of(bounds: &Bounds) -> Vec<Property<Explorer>> {
     all
 }
 
-/// Election safety, over all terms that ever were.
+/// Election safety: at most one leader per term, past terms included.
 fn one_leader_per_term(_: &Explorer, cluster: &Cluster) -> bool {
     let leads = |node: &Machine| node.role() == Role::Leader;
     let leading = cluster

@@ -84,7 +84,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node from what its disk holds.
+    /// Starts a node from its disk.
     pub(crate) fn start(&mut self, node: u64) {
         self.start_as(node, node);
     }
@@ -179,13 +179,13 @@ impl Cluster {
         }
     }
 
-    /// Tells a node that a write takes long, as the WAL writer does.
+    /// Reports a stalled write to a node, as the WAL writer does.
     #[allow(dead_code)] // Not every suite hangs a disk.
     pub(crate) fn report_stall(&mut self, node: u64) {
         self.step(node, Event::DiskStalled);
     }
 
-    /// From now on nothing gets through between these nodes and all others. No connection ends.
+    /// Partitions these nodes from all others. No connection is closed.
     #[allow(dead_code)] // Not every suite cuts a cluster in two.
     pub(crate) fn cut_off(&mut self, nodes: impl IntoIterator<Item = u64>) {
         self.cut_off = nodes.into_iter().collect();
@@ -195,8 +195,8 @@ impl Cluster {
         self.cut_off.contains(&one) != self.cut_off.contains(&other)
     }
 
-    /// Messages on their way to a node.
-    #[allow(dead_code)] // Not every suite looks at them.
+    /// The messages in flight to a node.
+    #[allow(dead_code)] // Not every suite inspects them.
     pub(crate) fn messages_to(&mut self, node: u64) -> impl Iterator<Item = &mut Message> {
         let events = self.queue.values_mut();
         events.filter_map(move |(to, event)| {
@@ -235,7 +235,7 @@ impl Cluster {
     ) {
         let end = self.now + limit;
         while !done(self) {
-            assert!(self.now < end, "{limit} ms are over before {what}");
+            assert!(self.now < end, "timed out after {limit} ms: {what}");
             self.run_one_milli();
         }
     }

@@ -9,7 +9,7 @@ use quorate_core::time::Time;
 /// A recording of one boot of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Recording {
-    /// What the node started from.
+    /// The input that the node started from.
     pub(crate) start: Start,
     /// The events that it was stepped with.
     pub(crate) events: Vec<(Time, Event)>,

@@ -142,7 +142,7 @@ async fn members_are_added_and_removed<S: Runtime>() {
     }
 }
 
-async fn leader_reports_a_member_that_proposes_what_only_voters_may<S: Runtime>() {
+async fn leader_reports_a_member_that_proposes_a_voter_only_command<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let (mut events, [first, second, third]) = three::<S>(&test_cluster).await;
@@ -161,7 +161,7 @@ async fn leader_reports_a_member_that_proposes_what_only_voters_may<S: Runtime>(
 async fn promotion_of_a_learner_is_no_change_of_the_leader<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let (_, [voter, learner, _other]) = three::<S>(&TestCluster::new(directory.path())).await;
-    // The read passes the driver, so the event of the first leader is out.
+    // The read goes through the driver, so the event of the first leader is published by then.
     learner.read("key").await.expect("it runs");
     let mut events = learner.subscribe_to_events();
     let promote = || control::Command::ChangeVoters(VoterChange::add(learner.me().node));
@@ -181,7 +181,7 @@ async fn promotion_of_a_learner_is_no_change_of_the_leader<S: Runtime>() {
 }
 
 /// n3 has a valid certificate, but does not join.
-async fn node_that_has_not_joined_is_not_obeyed<S: Runtime>() {
+async fn messages_of_a_node_that_has_not_joined_are_rejected<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let first = test_cluster.started::<S>(1, 1).await;
@@ -323,13 +323,13 @@ async fn copied_certificate_does_not_silence_its_node<S: Runtime>() {
     let other = test_cluster.authority.certificates(4, CLUSTER);
     let mut asking = UntrustedClient::connect(address, Some(&other)).expect("it is good");
     let End { link, session } = &mut End::new(4, address);
-    let process = asking.process(link, session).expect("it says hello");
+    let process = asking.process(link, session).expect("it sends its hello");
     let informed_hello = End::with_process(3, address, process).sent();
     let mut copy = connect_as_third(&test_cluster, to, &informed_hello);
     assert!(copy.is_disconnected());
     deliver(&third, &first, "beside a copy that asked").await;
 
-    // While the node is down, nobody can tell the copy from it.
+    // While the node is down, its peers cannot distinguish the copy from it.
     let mut events = first.subscribe_to_events();
     third.shutdown().await;
     let mut copy = connect_as_third(&test_cluster, to, &hello);
@@ -403,8 +403,8 @@ async fn duplicate_node_id_is_rejected<S: Runtime>() {
 
 on_both_runtimes!(
     promotion_of_a_learner_is_no_change_of_the_leader,
-    leader_reports_a_member_that_proposes_what_only_voters_may,
-    node_that_has_not_joined_is_not_obeyed,
+    leader_reports_a_member_that_proposes_a_voter_only_command,
+    messages_of_a_node_that_has_not_joined_are_rejected,
 );
 
 #[tokio::test(flavor = "multi_thread")]

@@ -133,7 +133,7 @@ async fn stream_that_ends_early_is_an_io_error() {
 
     let (mut to, mut from) = members.stream().await;
     to.write_all(b"all").await.expect("room");
-    to.close().await.expect("nobody has to read it for that");
+    to.close().await.expect("closing needs no reader");
     let after = to.write(b"more").await.expect_err("it has ended");
     assert_eq!(after.kind(), ErrorKind::BrokenPipe);
     let mut all = Vec::new();

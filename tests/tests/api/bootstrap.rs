@@ -75,7 +75,7 @@ async fn no_leader_before_the_bootstrap_and_health_check_names_missing_voters() 
     two.join_cluster(vec![first]).await.expect("joined");
     let missing = Waiting::InitialVoters([NodeId(3)].into());
     let is_missing = |event| (event == ClusterEvent::Waiting(missing.clone())).then_some(());
-    event::<TokioRuntime, _>(&mut events, "it says so", is_missing).await;
+    event::<TokioRuntime, _>(&mut events, "the missing voters", is_missing).await;
     let health = one.health_check().await.to_string();
     assert!(health.contains("n1 waits for n3"), "{health}");
     let status = two.status().await.expect("it runs");

@@ -100,8 +100,8 @@ async fn authorities_are_replaced_without_downtime<S: Runtime>() {
     two.send("both are trusted").await.expect("still connected");
     reload(&new_certs, &[one, other]);
     two.send("new certificates").await.expect("still connected");
-    // The connection was made with old certificates: it ends with their authority, and the next
-    // one is made with new ones.
+    // The connection uses the old certificates. It closes when their authority is no longer
+    // trusted, and the next connection uses the new ones.
     reload(&new_certs, &[other]);
     two.send("the old authority is gone")
         .await

@@ -83,7 +83,7 @@ async fn write<S: Runtime>(
     assert!(matches!(outcome, Ok(Effect::Written { .. })), "{outcome:?}");
 }
 
-/// What a register holds once everything decided before is applied here.
+/// The value of a register, once this node has applied all earlier commits.
 async fn read<S: Runtime>(
     manager: &quorate_runtime::ClusterNetworkManager<S>,
     key: &str,
@@ -105,7 +105,7 @@ async fn read<S: Runtime>(
 async fn one_of_three_concurrent_compare_and_sets_wins() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three(&TestCluster::new(directory.path())).await;
-    // Nobody places this role, so an election does not change its epoch.
+    // The leader does not place this role, so an election does not change its epoch.
     let role = RoleName::new("writer").expect("a name");
     let (holder, expected) = (all[0].me(), Epoch(0));
     let grant = Command::GrantRole {

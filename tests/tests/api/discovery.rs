@@ -23,7 +23,7 @@ fn by_name(name: &str) -> Discovery {
     }
 }
 
-/// An address of the loopback where nobody listens.
+/// A loopback address that nothing listens on.
 fn unused_address() -> SocketAddr {
     let socket = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     socket.local_addr().expect("it is bound")

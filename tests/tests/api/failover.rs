@@ -50,7 +50,7 @@ async fn stopped_leader_is_replaced_and_the_last_node_is_advised_to_stop<S: Runt
     }
     assert!(counts(&all[new]).1 > before[new].1, "it won");
 
-    // Without a majority nobody can take the role from the new leader, but its lease ends.
+    // Without a majority no node can take the role from the new leader, but its lease ends.
     let last = all.remove(new);
     let held = with_timeout(&S::default(), "the role", last.role(ROLE).acquired()).await;
     let held = held.expect("it runs");

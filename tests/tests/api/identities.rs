@@ -1,4 +1,4 @@
-//! Operators and clients: what their certificates let them do at a running node, and what not.
+//! Operators and clients: which operations their certificates permit at a running node.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -133,7 +133,7 @@ async fn client_cannot_join_vote_or_change_the_cluster<S: Runtime>() {
 async fn operator_changes_voters_and_the_leader<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
-    // Nobody but the operator decides who votes.
+    // Only the operator changes the voters.
     let start = async |node| {
         let builder = test_cluster.node::<S>(node, 1);
         let builder = builder.configure(|config| config.voter_management.target = 0);

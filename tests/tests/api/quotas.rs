@@ -199,7 +199,7 @@ async fn messages_to_a_member_that_never_confirms_them_time_out() {
     let (at, certificates) = (protected_node.address, node_7(&protected_node));
     let liar = tokio::task::spawn_blocking(move || -> io::Result<()> {
         let mut peer = HostilePeer::connect(at, &certificates, 7)?;
-        // Each stream makes the node send frames that it can acknowledge, so the session goes on.
+        // Each stream makes the node send frames to acknowledge, which keeps the session alive.
         let mut opened = Instant::now();
         loop {
             if opened.elapsed() > Duration::from_millis(50)
@@ -218,7 +218,7 @@ async fn messages_to_a_member_that_never_confirms_them_time_out() {
     });
     let (node, runtime) = (&protected_node.node, TokioRuntime::default());
     members(node, 2).await;
-    // Its address leads nowhere, so the first send fails until its own connection is admitted.
+    // Its address is unreachable, so the first send fails until its own connection is admitted.
     let connected = async { while node.send(NodeId(7), "short").await.is_err() {} };
     with_timeout(&runtime, "a connection", connected).await;
     let long = node.send(NodeId(7), vec![0; 32 * 1024]);

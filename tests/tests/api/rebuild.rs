@@ -64,7 +64,7 @@ async fn write(node: &ClusterNetworkManager, times: u64) {
     }
 }
 
-/// Waits until the node is a voter, and the change that made it one is over.
+/// Waits until the node is a voter, and the change that promoted it is complete.
 async fn wait_for_vote(node: &ClusterNetworkManager) {
     let votes = |status: &Status| status.role != Role::Learner && !status.voters.is_joint();
     wait_for_status(node, |status| votes(status).then_some(())).await;
@@ -228,7 +228,7 @@ fn segments(data: &std::path::Path) -> Vec<std::path::PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn voter_whose_disk_is_mounted_again_passes_the_boot_that_ran_without_it() {
+async fn voter_with_a_remounted_disk_exceeds_the_boot_number_used_without_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let one = started(&test_cluster, 1, None).await;

@@ -193,7 +193,7 @@ async fn each_boot_of_a_node_has_its_own_recording() {
     }
     let files = recordings(&directory(&test_cluster, 1)).expect("readable");
     let boots: Vec<Replayed> = files.iter().map(|file| replay(file)).collect();
-    assert_eq!(boots.len(), 2, "the oldest gave way");
+    assert_eq!(boots.len(), 2, "the oldest is deleted");
     assert!(boots[0].boot < boots[1].boot);
     // A boot begins with the log of those before it, and replays that too.
     assert_eq!(boots[0].values, ["Delft", "Gouda"]);

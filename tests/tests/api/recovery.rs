@@ -1,5 +1,5 @@
-//! A cluster goes on after a majority of its voters is lost for good, from one survivor or from a
-//! backup, and nodes from before are refused until they are rebuilt.
+//! A cluster recovers from the permanent loss of a majority of its voters, from one survivor or
+//! from a backup. Nodes from before the recovery are refused until they are rebuilt.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -154,7 +154,7 @@ async fn cluster_recovers_from_the_most_advanced_survivor<S: Runtime>() {
     assert!(old.to_string().contains("a log from before"), "{old}");
     assert!(!new.to_string().contains("a log from before"), "{new}");
     let joined = three.join_cluster(Vec::from_iter(two.local_addr())).await;
-    assert_eq!(joined, Ok(()), "the survivor needs nobody");
+    assert_eq!(joined, Ok(()), "the survivor needs no other node");
     two.shutdown().await;
     drop(two);
     fs::remove_dir_all(cluster.home(2).join("data")).expect("it was there");

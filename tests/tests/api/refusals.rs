@@ -78,10 +78,10 @@ impl ProtectedNode {
         let acted = with_timeout(&TokioRuntime::default(), "the untrusted client", acting).await;
         acted
             .expect("no panic")
-            .expect("the untrusted client did what it came for");
+            .expect("the untrusted client finishes");
         let barrier = self.node.propose(Command::Barrier);
         let barrier = with_timeout(&TokioRuntime::default(), "barrier", barrier).await;
-        let barrier = barrier.expect("the node goes on");
+        let barrier = barrier.expect("the node keeps running");
         barrier.outcome.expect("it is done");
     }
 }
@@ -99,8 +99,8 @@ fn try_to_join(
     certificates: Option<Certificates>,
 ) -> impl FnOnce(SocketAddr) -> io::Result<()> + Send {
     move |address| {
-        // In TLS 1.3 the client is done before the server judges it, so the refusal may come while
-        // connecting or later.
+        // In TLS 1.3 the client finishes before the server verifies it, so the refusal may arrive
+        // during the connect or later.
         let Ok(mut untrusted_client) = UntrustedClient::connect(address, certificates.as_ref())
         else {
             return Ok(());
@@ -404,7 +404,7 @@ async fn silent_connection_is_closed_after_half_a_frame() {
     })
     .await;
     let barrier = protected_node.node.propose(Command::Barrier).await;
-    let barrier = barrier.expect("the node goes on");
+    let barrier = barrier.expect("the node keeps running");
     barrier.outcome.expect("it is done");
 }
 
@@ -433,7 +433,7 @@ async fn dial_to_the_wrong_node_or_cluster_is_reported() {
 }
 
 /// Joins a node with these certificates through the protected node and through an address where
-/// nobody listens. Returns the refusals that the join reports.
+/// nothing listens. Returns the refusals that the join reports.
 async fn join_refusals(
     protected_node: &ProtectedNode,
     certificates: &Certificates,
@@ -618,7 +618,7 @@ async fn announced_messages_of_one_peer_leave_room_for_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keepalives_go_on_while_the_peer_is_silent() {
+async fn keepalives_continue_while_the_peer_is_silent() {
     let protected_node = ProtectedNode::with(|config| {
         config.transport.keepalive_interval = Duration::from_millis(10);
         config.transport.keepalive_interval_max = Duration::from_millis(10);

@@ -137,7 +137,7 @@ async fn state_is_equal_everywhere<S: Runtime>() {
         (all.clone(), all)
     );
 
-    // One node misses more than a snapshot, another comes with nothing.
+    // One node falls behind a snapshot, and another joins with an empty disk.
     three.shutdown().await;
     drop((three, third));
     for table in 100..200 {
@@ -165,7 +165,7 @@ async fn state_is_equal_on_every_node_after_restarts_on_smol() {
     state_is_equal_everywhere::<SmolRuntime>().await;
 }
 
-/// The follower cannot elect a successor, so only this leader can tell it.
+/// The follower cannot elect a successor, so only this leader can send it the commit index.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_announces_its_last_write_before_it_shuts_down() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -536,7 +536,7 @@ async fn client_command_that_the_host_cannot_read_halts_no_state_and_keeps_no_lo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_command_for_a_state_that_nobody_uses_has_certainly_not_happened() {
+async fn client_command_for_an_unopened_state_is_reported_as_not_applied() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let manager = test_cluster.started::<TokioRuntime>(1, 1).await;
@@ -920,7 +920,7 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
         let applied = nodes[&1].1.apply(());
         assert_eq!(with_timeout(&runtime, "apply", applied).await, Ok(count));
     }
-    // Commands go on while a snapshot is saved, so their number does not show that the log is cut.
+    // Commands continue during a snapshot, so their number does not show that the log is compacted.
     let snapshots = async || {
         let leads = leader(&nodes[&1].0).await;
         nodes[&leads.0]
@@ -1492,7 +1492,7 @@ async fn remote_request_with_a_long_timeout_ends_when_its_caller_has_given_up() 
     assert_ne!(error, Refusal::Unknown.into(), "it was never sent");
 }
 
-/// On one thread, the questions share a request. Each answer says how many arrived before it.
+/// On one thread, the questions share a request. Each answer is the number of earlier answers.
 #[tokio::test]
 async fn slow_questions_are_answered_in_several_replies() {
     static ARRIVED: AtomicU64 = AtomicU64::new(0);
@@ -1866,7 +1866,7 @@ async fn restarted_only_voter(cluster: &TestCluster, has_learner: bool) -> Tokio
     let builder = cluster.node::<TokioRuntime>(1, 1).configure(move |config| {
         config.membership.leave_timeout = TIMEOUT;
         if has_learner {
-            // It waits so long for members even before it has read their addresses.
+            // The leave waits this long for members even before it has read their addresses.
             config.raft.election_timeout_max = TIMEOUT / 2;
         }
         config.voter_management.target = 0;
@@ -1977,7 +1977,7 @@ async fn node_without_a_quorum_begins_no_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn client_passes_a_removed_node_whose_last_leader_is_gone() {
+async fn client_skips_a_removed_node_whose_last_leader_is_gone() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let (one, first) = node::<TokioRuntime>(&test_cluster, 1, &[]).await;
@@ -2095,7 +2095,7 @@ async fn distant_client_of_a_busy_node_learns_that_its_command_had_no_effect() {
     node.start().await.expect("it starts");
     let (apply, sync) = (async_channel::bounded(1).1, async_channel::bounded(1).1);
     let _state = node.replicated_on_disk("c", Hanging { apply, sync }).await;
-    // Without a quorum, this takes the only place for good.
+    // Without a quorum, this occupies the only slot indefinitely.
     assert_eq!(poll_once(node.propose(Command::Barrier)).await, None);
     let address = node.local_addr().expect("it listens");
     let _slow = Distant::slow(address, Duration::from_millis(100));

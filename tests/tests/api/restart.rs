@@ -146,7 +146,7 @@ async fn rolling_restart_restarts_each_node_once_and_the_leader_last<S: Runtime>
     assert_eq!(end::<S>(&mut events, plan).await, RestartEnd::Finished);
     let finished = || observer.get_all_metrics().get("rolling_restarts");
     assert_eq!(finished(), Some(1));
-    assert!(turn.is_empty(), "nobody restarts twice");
+    assert!(turn.is_empty(), "no node restarts twice");
     for (manager, boot) in all.iter().zip(boots) {
         assert!(manager.me().boot > boot);
     }

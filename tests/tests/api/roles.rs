@@ -166,7 +166,7 @@ async fn role_is_lost_from_the_moment_that_its_holder_gives_it_up<S: Runtime>() 
             three_with_exclusive_role::<S>(&TestCluster::new(directory.path())).await;
         let (role, epoch, next) = (all[old].role(ROLE), held.epoch(), &all[(old + 1) % 3]);
         let other_guard = acquired(&all[old]).await;
-        // The command is on its way, and the leader may grant the role at any time.
+        // The command is in flight, and the leader may grant the role at any time.
         match call {
             "release" => drop(poll_once(held.release()).await),
             "hand_over" => drop(poll_once(held.hand_over(next.me().node)).await),

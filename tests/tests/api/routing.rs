@@ -51,7 +51,7 @@ async fn three<S: Runtime>(
     all
 }
 
-/// Who holds `primary`, as soon as this node knows.
+/// Waits until this node knows the holder of `primary`, and returns it.
 async fn held<S: Runtime>(manager: &Manager<S>) -> (NodeId, Epoch) {
     let mut events = manager.subscribe_to_events();
     let held = async {

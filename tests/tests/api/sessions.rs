@@ -1,5 +1,5 @@
-//! Sessions of real nodes: whichever node dies, another one goes on with the last saved state, and
-//! no request is done twice.
+//! Sessions on real nodes: whichever node dies, another resumes from the last saved state, and no
+//! request is applied twice.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use quorate_tokio::TokioRuntime;
 use crate::identities::connect;
 
 on_both_runtimes!(
-    session_goes_on_when_the_node_that_holds_it_stops,
+    session_resumes_after_its_owner_stops,
     sessions_are_handed_over_before_a_node_stops,
     hand_over_fails_when_no_other_node_can_take_the_sessions,
     no_session_is_lost_when_its_owner_and_its_backup_leave_at_once,
@@ -80,7 +80,7 @@ async fn save<S: Runtime>(session: &mut Session<S>, request: u64) -> Result<(), 
     with_timeout(&S::default(), "save", saved).await
 }
 
-async fn session_goes_on_when_the_node_that_holds_it_stops<S: Runtime>() {
+async fn session_resumes_after_its_owner_stops<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut all = three::<S>(&TestCluster::new(directory.path())).await;
     let mut session = open(&all[0]).await;
@@ -94,12 +94,12 @@ async fn session_goes_on_when_the_node_that_holds_it_stops<S: Runtime>() {
     let owner = all.iter().position(is_owner).expect("somebody does");
     all.remove(owner).shutdown().await;
     let id = session.id();
-    let mut resumed = resume(&all[1], id).await.expect("it goes on");
+    let mut resumed = resume(&all[1], id).await.expect("it resumes");
     assert_eq!(&**resumed.state(), b"after 3");
     assert_eq!(resumed.turn(3), Turn::Done(b"reply 3".to_vec().into()));
     assert_eq!(resumed.turn(5), Turn::Early { next: 4 });
     save(&mut resumed, 4).await.expect("it is saved");
-    let elsewhere = resume(&all[0], id).await.expect("it goes on there");
+    let elsewhere = resume(&all[0], id).await.expect("it resumes there");
     assert_eq!(&**elsewhere.state(), b"after 4");
     let session = id;
     assert_eq!(
@@ -111,10 +111,10 @@ async fn session_goes_on_when_the_node_that_holds_it_stops<S: Runtime>() {
     let lost = resume(&all[1], id).await.err();
     assert_eq!(lost, Some(Error::SessionLost { session }));
 
-    // The backup of a session stops, and without a majority nobody can name another one.
+    // The backup of a session stops, and without a majority no new backup can be assigned.
     let id = open(&all[0]).await.id();
     let owner = all.iter().position(is_owner).expect("somebody does");
-    let mut session = resume(&all[owner], id).await.expect("it goes on");
+    let mut session = resume(&all[owner], id).await.expect("it resumes");
     all.remove(1 - owner).shutdown().await;
     let saved = session.save_soon(1, "after 1", "reply 1");
     let saved = with_timeout(&S::default(), "save soon", saved).await;
@@ -155,7 +155,7 @@ async fn sessions_are_handed_over_before_a_node_stops<S: Runtime>() {
     assert_eq!(moved.iter().sum::<u64>(), before[1] as u64);
     let mut reported = 0;
     while reported < moved[0] {
-        let came = event::<S, _>(&mut events, "sessions that came", |event| {
+        let came = event::<S, _>(&mut events, "the moved sessions", |event| {
             if let ClusterEvent::SessionsMigrated { count } = event {
                 return Some(count);
             }
@@ -187,7 +187,7 @@ async fn hand_over_fails_when_no_other_node_can_take_the_sessions<S: Runtime>() 
     alone.shutdown().await;
 }
 
-/// A drain gives up exclusive roles, and a paused leader would grant them to nobody.
+/// A drain gives up exclusive roles, and a paused leader would not grant them again.
 async fn leave_during_a_pause_does_not_drain<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three::<S>(&TestCluster::new(directory.path())).await;
@@ -234,7 +234,7 @@ async fn drained_node_hands_over_a_bucket_that_it_gets_late<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three::<S>(&TestCluster::new(directory.path())).await;
     all[0].drain(TIMEOUT).await.expect("it drains");
-    // What a leader proposes if it has not applied the drain yet.
+    // A leader proposes this if it has not applied the drain yet.
     let buckets = vec![Placement {
         bucket: 0,
         expected: Epoch(0),
@@ -276,7 +276,7 @@ async fn no_session_is_lost_when_its_owner_and_its_backup_leave_at_once<S: Runti
         let session = resume(&all[0], id).await.expect("none is lost");
         assert_eq!(session.turn(1), Turn::Done(b"reply 1".to_vec().into()));
     }
-    // The last node has nobody to hand them to.
+    // The last node has no peer to hand them to.
     let left = with_timeout(&S::default(), "leave", all[0].leave()).await;
     assert_eq!((left, all[0].is_draining()), (Ok(()), false));
     all[0].shutdown().await;
@@ -385,7 +385,7 @@ async fn node_that_joins_gets_buckets_and_no_save_fails() {
     for session in &sessions {
         resume(&all[2], session.id()).await.expect("none is lost");
     }
-    let busy = resume(&all[2], busy.id()).await.expect("it goes on");
+    let busy = resume(&all[2], busy.id()).await.expect("it resumes");
     assert_eq!(busy.turn(done + 1), Turn::New);
     for manager in [&all[0], &all[2], &joined] {
         manager.shutdown().await;
@@ -428,7 +428,7 @@ async fn session_call_fails_at_a_node_that_has_left_and_gets_no_answer<S: Runtim
 }
 
 #[tokio::test]
-async fn save_of_request_zero_is_refused_and_the_session_goes_on() {
+async fn save_of_request_zero_is_refused_and_the_session_continues() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three::<TokioRuntime>(&TestCluster::new(directory.path())).await;
     let mut session = open(&all[0]).await;

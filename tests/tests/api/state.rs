@@ -151,7 +151,7 @@ async fn slow_watcher_learns_how_many_changes_it_missed() {
         alone
             .set_state("turn", turn.to_le_bytes())
             .await
-            .expect("nobody is waited for");
+            .expect("the write waits for no watcher");
     }
     let missed = watch
         .next()

@@ -47,7 +47,7 @@ async fn apply(database: &Replicated<Sqlite>, sql: &str) -> Result<u64, String> 
     applied.expect("decided")
 }
 
-/// What a query finds, once everything acknowledged before is here.
+/// The result of a query, once this node has applied all acknowledged writes.
 async fn query(database: &Replicated<Sqlite>, sql: &str) -> Vec<String> {
     let read = async {
         loop {
@@ -266,7 +266,7 @@ async fn sqlite_is_equal_on_every_node_and_restarts_from_its_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_database_reaches_late_and_new_nodes_while_writes_go_on() {
+async fn large_database_reaches_late_and_new_nodes_during_writes() {
     const FILES: usize = 32;
     let directory = tempfile::tempdir().expect("a directory");
     let (path, test_cluster) = (directory.path(), TestCluster::new(directory.path()));

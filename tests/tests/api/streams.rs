@@ -64,7 +64,7 @@ async fn long_message_without_room_is_reported_as_not_delivered<S: Runtime, T: R
     pair.end().await;
 }
 
-/// The receiver reads its beginning and its end at once.
+/// The receiver gets the start and the end of the message in one read.
 async fn message_refused_in_one_read_is_not_reported_as_delivered<S: Runtime, T: Runtime>() {
     let pair = Pair::<S, T>::adjusted(|config| {
         config.transport.credit_bytes = 64 * 1024;
@@ -242,7 +242,10 @@ async fn stale_reply_does_not_answer_another_request<S: Runtime, T: Runtime>() {
         let (answered, answer) = async_channel::bounded(1);
         S::default().spawn(async move {
             let asking = manager.request(B, [boot], MessagePriority::Normal, timeout);
-            answered.send(asking.await).await.expect("the test goes on");
+            answered
+                .send(asking.await)
+                .await
+                .expect("the test is running");
         });
         let request = with_timeout(&T::default(), "a request", at_b.next()).await;
         asked.push(request.expect("it runs"));
@@ -265,7 +268,7 @@ async fn stale_reply_does_not_answer_another_request<S: Runtime, T: Runtime>() {
     pair.end().await;
 }
 
-async fn unaccepted_streams_of_ended_sessions_give_way<S: Runtime, T: Runtime>() {
+async fn unaccepted_streams_of_ended_sessions_are_evicted<S: Runtime, T: Runtime>() {
     // The quota is 1 MiB, and each session leaves 240 KB.
     let mut pair = Pair::<S, T>::adjusted(|config| {
         config.transport.credit_bytes = 64 * 1024;
@@ -293,7 +296,7 @@ async fn unaccepted_streams_of_ended_sessions_give_way<S: Runtime, T: Runtime>()
 }
 
 quorate_tests::on_all_runtime_pairs! {
-    unaccepted_streams_of_ended_sessions_give_way,
+    unaccepted_streams_of_ended_sessions_are_evicted,
     long_message_without_room_is_reported_as_not_delivered,
     message_refused_in_one_read_is_not_reported_as_delivered,
     stream_is_finished_when_it_is_read,

@@ -1,5 +1,5 @@
-//! Transactions over real nodes whose hosts are banks: money moves as a whole or not at all,
-//! whichever node dies.
+//! Transactions over real nodes whose hosts are banks: each transfer is atomic, whichever node
+//! dies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -169,7 +169,7 @@ async fn transaction_of_a_coordinator_that_stops_is_resolved_by_the_others<S: Ru
     let coordinator = all[0].clone();
     let pay = [(NodeId(2), "bob -7"), (NodeId(3), "carol 7")];
     let begun = async move { coordinator.transact(pay).await };
-    // One participant has said yes, and the other one has not answered.
+    // One participant has voted yes, and the other one has not answered.
     let stopped = async {
         with_timeout(&S::default(), "the first yes", banks[1].prepared(1)).await;
         all[0].shutdown().await;
@@ -213,7 +213,7 @@ async fn restarted_participant_learns_from_the_log_how_its_transaction_ended<S: 
     // The log knows one of these epochs. The other 98 transactions stay in doubt, not aborted.
     with_timeout(
         &S::default(),
-        "what is known is resolved",
+        "the known transaction is resolved",
         bank.prepared(98),
     )
     .await;
@@ -346,7 +346,7 @@ async fn prepare_that_outlasts_the_node_is_aborted<S: Runtime>() {
     open.send(()).await.expect("it waits");
     let call = with_timeout(&S::default(), "abort", called.recv()).await;
     assert_eq!(call, Ok("abort"));
-    // Although a handle is left, as there would be if the participant held one.
+    // The participant is dropped although a node handle remains, as if it held one itself.
     let call = with_timeout(&S::default(), "the participant's drop", called.recv()).await;
     assert!(call.is_err(), "{call:?}");
 }
@@ -448,7 +448,7 @@ async fn start_without_the_participant_confirms_no_commit<S: Runtime>() {
     let (runtime, all) = (S::default(), three::<S>(&test_cluster, &banks).await);
     let stopped = async {
         with_timeout(&runtime, "the first yes", banks[1].prepared(1)).await;
-        // That yes arrives before this one.
+        // The first yes vote arrives before the vote on this transaction.
         let ended = transact(&all[0], &[(1, "alice 1"), (2, "dave 1")]).await;
         assert_eq!(ended, TransactionOutcome::Committed);
         all[1].shutdown().await;

@@ -98,7 +98,7 @@ async fn streams_flow_at_their_readers_pace<S: Runtime, T: Runtime>() {
         .await
         .expect("it runs");
     assert_eq!((read.from, read.priority), (A, MessagePriority::Low));
-    // Nobody reads the first stream, so its writer blocks. The other stream is not affected.
+    // The first stream is not read, so its writer blocks. The other stream is not affected.
     let timeout = Duration::from_millis(300);
     let stuck = S::default()
         .within(timeout, slow.write_all(&text(20 << 20)))
@@ -111,7 +111,7 @@ async fn streams_flow_at_their_readers_pace<S: Runtime, T: Runtime>() {
         while let Some(piece) = read.next().await {
             bytes.extend_from_slice(&piece.expect("complete"));
         }
-        counted.send(bytes).await.expect("the test goes on");
+        counted.send(bytes).await.expect("the test is running");
     });
     let written = async {
         quick.write_all(&text(30 << 20)).await?;
@@ -249,7 +249,7 @@ async fn short_messages_leave_room_for_a_long_one_until_it_is_cancelled<S: Runti
     pair.end().await;
 }
 
-async fn request_that_a_stopped_host_had_taken_may_have_happened<S: Runtime, T: Runtime>() {
+async fn request_received_by_a_stopped_host_has_an_unknown_outcome<S: Runtime, T: Runtime>() {
     let pair = Pair::<S, T>::new().await;
     let class = MessagePriority::Normal;
     assert_eq!(pair.send(class, text(1)).await, Ok(()));
@@ -262,13 +262,13 @@ async fn request_that_a_stopped_host_had_taken_may_have_happened<S: Runtime, T: 
     };
     let (answer, taken) = with_timeout(&S::default(), "request", zip(asking, stopping)).await;
     assert!(taken.is_some());
-    let error = answer.expect_err("nobody has replied");
+    let error = answer.expect_err("no reply was sent");
     assert!(error.may_have_happened(), "{error}");
     pair.end().await;
 }
 
 quorate_tests::on_all_runtime_pairs! {
-    request_that_a_stopped_host_had_taken_may_have_happened,
+    request_received_by_a_stopped_host_has_an_unknown_outcome,
     messages_arrive_in_order_whatever_their_length,
     replies_wait_for_room,
     short_messages_leave_room_for_a_long_one_until_it_is_cancelled,
@@ -313,7 +313,7 @@ async fn request_ends_when_its_node_is_declared_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn request_that_times_out_before_it_is_sent_has_not_happened() {
+async fn request_that_times_out_unsent_is_reported_as_not_delivered() {
     let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
     let (class, timeout) = (MessagePriority::Normal, Duration::from_millis(20));
     let (target, address) = (NodeId(9), None);
@@ -400,7 +400,7 @@ async fn message_reaches_a_member_in_spite_of_a_wrong_address() {
     let seeds = vec![seed.local_addr().expect("it listens")];
     let nowhere = ([127, 0, 0, 1], 1).into();
 
-    // The others know the target at an address where nobody answers for now.
+    // The other nodes know the target at an address that does not answer yet.
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
     let known = listener.local_addr().expect("it listens");
     let target = test_cluster.node::<TokioRuntime>(3, 1).advertise(known);
@@ -479,7 +479,7 @@ async fn message_to_the_own_node_waits_for_room() {
 }
 
 #[tokio::test]
-async fn send_passes_thousands_that_are_no_longer_polled() {
+async fn send_is_not_blocked_by_thousands_of_unpolled_sends() {
     let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
     let connected = pair.send(MessagePriority::Normal, text(1)).await;
     assert_eq!((connected, pair.next().await), (Ok(()), text(1)));
@@ -501,7 +501,7 @@ async fn concurrent_sends_share_one_dial_and_its_result() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await;
     let listener = listener.expect("a free port");
     let address = listener.local_addr().expect("it listens");
-    // Starts sends while nobody answers, and drops the one that has started the dial.
+    // Starts sends while the peer does not answer, and drops the one that has started the dial.
     let start = async |count| {
         let mut sends = Vec::new();
         for _ in 0..=count {
@@ -749,7 +749,7 @@ async fn calls_that_a_host_may_repeat_in_a_loop_let_the_node_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stopped_node_says_so_to_every_sender() {
+async fn every_send_on_a_stopped_node_reports_the_stop() {
     let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
     let class = MessagePriority::Normal;
     assert_eq!(pair.send(class, text(1)).await, Ok(()));
@@ -767,7 +767,7 @@ async fn stopped_node_says_so_to_every_sender() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn message_that_never_left_has_not_happened() {
+async fn unsent_message_is_reported_as_not_delivered() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
     let first = test_cluster.started::<TokioRuntime>(1, 1).await;
@@ -864,7 +864,7 @@ async fn connection_with_a_full_socket_is_replaced_before_the_session_ends() {
     assert_eq!(run().await, Ok(()));
 }
 
-/// A timer fires while a task on `S`, which has one thread, works off 1000 messages.
+/// A timer fires while a task on `S`, which has one thread, processes 1000 messages.
 async fn host_with_a_backlog_lets_timers_fire<S: Runtime>() {
     let pair = Pair::<S, S>::new().await;
     let (node, runtime) = (&pair.a, S::default());

@@ -21,7 +21,7 @@ pub struct Cost {
     pub cpu: f64,
 }
 
-/// What a node may cost.
+/// The goal for the cost of one node.
 const GOAL: Cost = Cost {
     packets: 2.2,
     bytes: 120.0,

@@ -1,6 +1,6 @@
-//! Lifeguard's experiment: some of 128 members are slow, their packets wait. Every death of a
-//! healthy member is a false positive. Plain SWIM beside each of Lifeguard's parts, in one machine:
-//! ours.
+//! Lifeguard's experiment: some of 128 members are slow, so their packets are delayed. Every death
+//! of a healthy member is a false positive. Compares plain SWIM with each component of Lifeguard,
+//! all in our implementation.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub fn run(effort: &Effort) -> Vec<Figure> {
     figures
 }
 
-/// The sum over the grid.
+/// Sums the false positives over all numbers of slow members, delays and seeds.
 fn experiment(effort: &Effort, detector: Detector) -> FalsePositives {
     let slow: &[usize] = effort.choose(&[4, 16], &[1, 4, 8, 12, 16, 20, 24, 28, 32]);
     let lengths: &[u64] = effort.choose(&[16_384, 32_768], &[2048, 8192, 16_384, 32_768]);

@@ -1,4 +1,4 @@
-//! What a member costs in memory, as the allocator counts it.
+//! The memory per member, as the allocator counts it.
 
 use super::Effort;
 use crate::comparison::Figure;

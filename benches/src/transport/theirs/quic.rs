@@ -21,7 +21,7 @@ fn local() -> SocketAddr {
 }
 
 /// Both ends, each on its own thread and its own runtime; the connection ends with `work`. Each
-/// runtime goes on until the other end is done. `Endpoint::wait_idle` would add at least 75 ms.
+/// runtime runs until the other end is done. `Endpoint::wait_idle` would add at least 75 ms.
 fn both<T: Send, U: Send>(
     certificates: &Certificates,
     work: impl AsyncFnOnce(Connection) -> T + Send,

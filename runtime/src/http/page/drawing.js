@@ -1,4 +1,4 @@
-// What every page draws with: SVG elements, and a colour for each term.
+// Drawing helpers that all pages share: SVG elements, and a colour for each term.
 const SVG = "http://www.w3.org/2000/svg";
 const byId = (id) => document.getElementById(id);
 
@@ -10,5 +10,5 @@ function el(parent, name, attributes = {}, text) {
   return node;
 }
 
-// Neighbouring terms differ; no term is red, which is for what is wrong.
+// Neighbouring terms get different hues. Red is reserved for problems.
 const hue = (term) => Math.round(55 + (term * 0.618034 % 1) * 280);

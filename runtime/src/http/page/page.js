@@ -1,4 +1,4 @@
-// The page asks this node for `/cluster` once a second, and draws what it says.
+// The page polls this node's `/cluster` once a second, and draws the response.
 const PERIOD_MS = 1000;
 const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(name);
 const nodeName = (node) => node === null ? "nobody" : "n" + node;
@@ -37,7 +37,7 @@ function drawHead() {
 
 function verdict(tone, text) {
   const box = byId("verdict");
-  // Only a change is spoken.
+  // Write only on a change, because screen readers announce every write.
   if (box.textContent !== text) box.textContent = text;
   box.className = tone;
 }
@@ -60,9 +60,9 @@ function drawMembers() {
     html(row, "td", { title: levels }, "level " + newest);
     const link = member.link;
     const itself = member.node === cluster.node ? "itself" : "–";
-    const way = html(row, "td", { className: "number" }, link ? trip(link.latency_us) : itself);
-    if (link?.relay) way.title = `messages go through n${link.relay}`;
-    if (link?.relay) html(way, "small", {}, ` via n${link.relay}`);
+    const latency = html(row, "td", { className: "number" }, link ? trip(link.latency_us) : itself);
+    if (link?.relay) latency.title = `messages go through n${link.relay}`;
+    if (link?.relay) html(latency, "small", {}, ` via n${link.relay}`);
     html(row, "td", { className: "number" }, link ? (link.loss / 10).toFixed(1) + " %" : "–");
     const quality = html(row, "td", { className: "number" }, link ? (link.quality / 1000).toFixed(2) : "–");
     if (!link) continue;
@@ -72,7 +72,7 @@ function drawMembers() {
   }
 }
 
-// Who led when: a band for each term, the latest at the right.
+// The leader history: one band per term, the latest at the right.
 function drawRibbon() {
   const ribbon = byId("ribbon");
   const width = ribbon.clientWidth;
@@ -102,8 +102,8 @@ const size = () => cluster.members.length;
 const linkOf = (from, to) => cluster.links.find((link) =>
   link[0] === cluster.members[from]?.node && link[1] === cluster.members[to]?.node);
 
-// Who reaches whom, and how well: rows say, columns are reached. A fault in one direction shows on
-// one side of the diagonal only.
+// The link quality matrix: each row is a reporting node, each column a peer. A one-way fault shows
+// on one side of the diagonal only.
 function drawMatrix() {
   const canvas = byId("matrix");
   const count = size(), scale = window.devicePixelRatio || 1;
@@ -159,19 +159,19 @@ function drawMatrix() {
     draw.lineWidth = 2;
     draw.strokeRect(margin + chosen[1] * cell, margin + chosen[0] * cell, cell - gap, cell - gap);
   }
-  tellLink();
+  describeLink();
 }
 
-function tellLink() {
+function describeLink() {
   const [from, to] = chosen.map((nth) => cluster.members[nth]);
   if (!from || !to) return;
   const link = linkOf(...chosen);
   const names = `${nodeName(from.node)} → ${nodeName(to.node)}`;
-  const told = from === to ? nodeName(from.node) + " itself"
+  const text = from === to ? nodeName(from.node) + " itself"
     : !link ? `${names}: not measured`
     : link[2] === 0 ? `${names}: does not reach it`
     : `${names}: quality ${(link[2] / 100).toFixed(2)}, round trip ${trip(link[3])}`;
-  if (byId("link").textContent !== told) byId("link").textContent = told;
+  if (byId("link").textContent !== text) byId("link").textContent = text;
 }
 
 function choose(from, to) {
@@ -210,7 +210,7 @@ function drawRoles() {
   }
 }
 
-// Where a request would go now, and why there.
+// The node that each kind of request would be routed to now, and the reason.
 function drawRequests() {
   byId("strategy").textContent = cluster.strategy;
   const rows = byId("requests").tBodies[0];
@@ -251,9 +251,9 @@ const exact = (_key, value, context) =>
 async function follow() {
   try {
     const answer = await fetch("cluster", { signal: AbortSignal.timeout(3000) });
-    const told = JSON.parse(await answer.text(), exact);
-    if (!answer.ok) throw new Error(told.reason);
-    cluster = told;
+    const body = JSON.parse(await answer.text(), exact);
+    if (!answer.ok) throw new Error(body.reason);
+    cluster = body;
     draw();
   } catch (error) {
     verdict("bad", `no answer from this node (${error.message})`);
