@@ -55,7 +55,7 @@ agree() {
     local said node
     has_agreed() {
         said=$(for node in "${!pids[@]}"; do
-            grep -sE '^(healthy|degraded|unavailable)' "$dir/n$node.log" | tail -n 1 || true
+            grep -sE '^(healthy|degraded|unavailable)' "$dir/n$node.log" | tail -n 1 || echo "no status"
         done | sort -u)
         for node in "${!pids[@]}"; do kill -0 "${pids[$node]}" || exit 1; done
         [[ $said =~ ^($1),\ n([0-9]+)\ leads$ ]] && leader=${BASH_REMATCH[2]}
