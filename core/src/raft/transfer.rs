@@ -299,8 +299,9 @@ impl Raft {
 
     /// This node begins or cancels leaving the cluster.
     pub(super) fn on_leaving(&mut self, now: Time, is_leaving: bool) {
-        mark(&mut self.leaving, self.me, is_leaving);
-        self.restart_election_timer(now);
+        if mark(&mut self.leaving, self.me, is_leaving) {
+            self.restart_election_timer(now);
+        }
     }
 
     /// This node begins or cancels draining.

@@ -93,6 +93,15 @@ fn steps_down_at(raft: &mut Raft) -> u64 {
     }
 }
 
+/// Each `join_cluster` cancels a leave, and a host may call it for as long as it has no leader.
+#[test]
+fn cancelling_no_leave_does_not_postpone_the_election() {
+    let mut raft = following();
+    let due = due_ms(&raft);
+    do_step(&mut raft, 1140, Input::Leaving(false));
+    assert_eq!(due_ms(&raft), due);
+}
+
 /// A late tick shows that this process did not run, not that the leader is gone: its heartbeats may
 /// lie in the inbox.
 #[test]
