@@ -186,9 +186,10 @@ impl Roles {
         if self.awaits_report(spec, review) {
             return review.again_at(now + REPORT_POLL);
         }
-        let is_better =
+        let can_take_over =
             |new: &Peer| live_holder.is_none_or(|old| can_relieve(*new, old, &role, cluster));
-        let Some(holder) = self.candidate(spec, review).filter(is_better) else {
+        let candidate = self.candidate(spec, review, can_take_over);
+        let Some(holder) = candidate.filter(can_take_over) else {
             // Placement is not notified of a better report.
             return review.again_at(now + RETRY);
         };
@@ -248,10 +249,15 @@ impl Roles {
             && cluster.voters.iter().any(is_awaited)
     }
 
-    /// The best live voter: most advanced, staying in the cluster, with a disk that does not stall,
-    /// not lately gone, of the highest priority, in the zone that the role prefers, following the
-    /// log, with the fewest roles, of the lowest id.
-    fn candidate(&self, spec: &RoleSpec, review: &Review) -> Option<Peer> {
+    /// The best live voter: most advanced, able to take over, staying in the cluster, with a disk
+    /// that does not stall, not lately gone, of the highest priority, in the zone that the role
+    /// prefers, following the log, with the fewest roles, of the lowest id.
+    fn candidate(
+        &self,
+        spec: &RoleSpec,
+        review: &Review,
+        can_take_over: impl Fn(&Peer) -> bool,
+    ) -> Option<Peer> {
         let cluster = review.cluster;
         if spec.placement == Placement::Leader {
             return serving(cluster.me.node, cluster);
@@ -275,7 +281,13 @@ impl Roles {
             let lost_at = self.cooldowns.get(&peer.node).copied();
             let goes = cluster.is_removed_or_leaving(peer.node);
             // The position ranks first: data that the new holder lacks is lost.
-            let fitness = (Reverse(position), goes, is_stalled(cluster, peer), lost_at);
+            let health = (
+                !can_take_over(&peer),
+                goes,
+                is_stalled(cluster, peer),
+                lost_at,
+            );
+            let fitness = (Reverse(position), health);
             let preference = (Reverse(priority), is_elsewhere, review.is_behind(peer.node));
             (priority > 0).then(|| (fitness, preference, load(&peer), peer))
         };

@@ -1078,6 +1078,30 @@ mod candidates {
     }
 
     #[test]
+    fn role_of_a_stalled_holder_skips_a_preferred_voter_that_is_behind() {
+        let role = RoleName::new("primary").unwrap();
+        let spec = RoleSpec::new(role.clone(), Placement::Voter);
+        let mut fixture = Fixture::new(&[1, 2, 3, 4, 5], 0, [spec].into());
+        for node in 2..=5 {
+            step(&mut fixture, 0, alive(peer(node, 1)));
+        }
+        let grant = |node, expected| Command::GrantRole {
+            role: role.clone(),
+            holder: peer(node, 1),
+            expected: Epoch(expected),
+        };
+        step(&mut fixture, 0, applied(5, grant(2, 0)));
+        step(&mut fixture, 0, reports(3, 0, 5));
+        let gossip = &mut fixture.owners.gossip;
+        gossip.set_entry(peer(2, 1), STALLED_KEY.into(), Vec::new().into());
+        fixture.owners.behind = set(&[3]);
+        assert_eq!(step(&mut fixture, 0, leading), []);
+        assert_eq!(step(&mut fixture.clone(), 9_000, tick), [grant(1, 5)]);
+        let out = step(&mut fixture, 9_000, reports(3, 7, 5));
+        assert_eq!(out, [], "only n3 has the latest data");
+    }
+
+    #[test]
     fn leader_waits_for_missing_reports_after_its_start_and_after_an_outage() {
         let spec = RoleSpec::new(RoleName::new("primary").unwrap(), Placement::Voter);
         let mut fixture = Fixture::new(&[1, 2, 3], 0, [spec].into());
