@@ -22,7 +22,7 @@ pub struct MutantResult {
     pub what: Option<String>,
     /// The first seed that catches it.
     pub seed: Option<u64>,
-    /// The number of completed runs.
+    /// The number of runs, up to the one that catches it.
     pub runs: u64,
     /// The wall clock time it took.
     pub wall_ms: u64,

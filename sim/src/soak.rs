@@ -58,7 +58,7 @@ impl SoakConfig {
 /// The combined results of a soak.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct SoakSummary {
-    /// The number of completed runs.
+    /// The number of runs that this summary counts.
     pub runs: u64,
     /// Simulated time of all runs.
     pub simulated_ns: u64,

@@ -71,17 +71,16 @@ pub(super) fn run(args: &Args, json: bool) -> VerbResult {
     check_mutant(config.mutant.as_deref())?;
     let (mut progress, mut files) = (Progress::new(config, json), Vec::new());
     let summary = soak::soak(config, |summary| {
-        // Save each failure immediately, because a long soak may be interrupted.
+        // Save each failure when it is reported, because a long soak may be interrupted.
         if let Some((plan, report)) = summary.failures.get(files.len()) {
             progress.clear();
-            files.push((plan.seed, save_failure(plan, report, config.focus, json)));
+            files.push(save_failure(plan, report, config.focus, json));
         }
         progress.show(summary);
     });
     progress.clear();
-    files.sort();
-    let files = files.into_iter().filter_map(|(_, file)| file);
-    print_results(&summary, files.collect(), args.marks, json);
+    let files = files.into_iter().flatten().collect();
+    print_results(&summary, files, args.marks, json);
     if let Some(path) = &args.hashes {
         std::fs::write(path, summary.hashes())
             .map_err(|error| format!("{}: {error}", path.display()))?;
