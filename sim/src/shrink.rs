@@ -232,7 +232,8 @@ impl Search {
     /// and such short runs cost next to nothing.
     fn try_early_windows(&mut self) {
         // These failures appear only late in a run, which a short run does not reach.
-        if let "progress" | "membership_converges" = self.violation.checker {
+        let is_late = matches!(self.violation.checker, "progress" | "membership_converges");
+        if is_late || self.is_exhausted() {
             return;
         }
         let candidates = simpler::early_windows(&self.best);
@@ -279,20 +280,20 @@ impl Search {
         }
         let new_seeds = self.next_seed..self.next_seed + timings.saturating_sub(1) as u64;
         self.next_seed = new_seeds.end;
-        let control = &self.best;
+        let candidates = || plans.iter().map(|plan| (false, plan));
         let retries = new_seeds.flat_map(|seed| {
-            let plans = plans.iter().chain([control]);
-            plans.map(move |plan| (plan, seed))
+            let plans = candidates().chain([(true, &self.best)]);
+            plans.map(move |it| (it, seed))
         });
-        let attempts = plans.iter().map(|plan| (plan, control.seed)).chain(retries);
-        let run = |(plan, seed): (&Plan, u64)| {
-            let is_control = std::ptr::eq(plan, control);
+        let attempts = candidates().map(|it| (it, self.best.seed)).chain(retries);
+        let run = |((is_control, plan), seed): ((bool, &Plan), u64)| {
             let mut plan = plan.clone();
             plan.seed = seed;
             Some((is_control, self.same_failure(&plan)?, plan))
         };
+        let threads = self.config.threads.min(plans.len().saturating_mul(timings));
         let (mut runs, mut control_failures, mut found) = (0, 0, None);
-        in_parallel(self.config.threads, attempts, run, |failed| {
+        in_parallel(threads, attempts, run, |failed| {
             runs += 1;
             match failed {
                 Some((true, ..)) => control_failures += 1,
@@ -337,11 +338,17 @@ fn without(plan: &Plan, chunk: Range<usize>, stays: impl Fn(&ScheduledFault) -> 
 /// The plan without the faults after its violation, ending `tail` after it or its last deadline.
 fn trimmed(plan: &Plan, violation: &Violation, tail: Span) -> Plan {
     let last = Span::from_ms(violation.at_ns / 1_000_000);
-    let mut plan = plan.clone();
-    plan.faults.retain(|scheduled| scheduled.at <= last);
+    let mut short = plan.clone();
+    short.faults.retain(|scheduled| scheduled.at <= last);
+    // A node that joins after the violation must not run from the start instead.
+    for node in 1..=plan.nodes {
+        if short.is_there(node) && !plan.is_there(node) {
+            short.absent.insert(node);
+        }
+    }
     let deadlines = plan.expect.iter().map(Expectation::deadline);
-    plan.end_at_the_latest(deadlines.fold(last, Span::max).plus(tail));
-    plan
+    short.end_at_the_latest(deadlines.fold(last, Span::max).plus(tail));
+    short
 }
 
 #[cfg(test)]
@@ -434,6 +441,7 @@ mod tests {
         let who = Who::Role(RaftRole::Leader);
         plan.schedule_for(4_000, Fault::Pause(who), 100);
         plan.schedule(6_000, Fault::heal_all());
+        plan.schedule(7_000, Fault::Join(Who::Node(3)));
         let violation = Violation {
             checker: "progress",
             at_ns: 5_000_900_000,
@@ -446,6 +454,7 @@ mod tests {
             (1, Some(end), end)
         );
         assert_eq!(small.faults[0], plan.faults[0]);
+        assert_eq!(small.absent, [3].into());
     }
 
     #[test]

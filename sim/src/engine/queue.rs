@@ -183,7 +183,8 @@ impl Queue {
     }
 
     /// Schedules an event of the plan, without changing the order of any others. So a plan without
-    /// one of its faults runs like the whole plan until that fault, which shrinking relies on.
+    /// one of its faults runs like the whole plan until that fault, which makes shrinking fast. A
+    /// first `join` and `hostile` are exceptions: they also change how their node starts.
     pub(crate) fn push_plan_event(&mut self, at: u64) {
         let (tiebreak, due) = (self.tiebreak(at), Due::PlanEvent);
         self.insert(Entry { at, tiebreak, due });
