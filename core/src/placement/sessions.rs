@@ -57,6 +57,8 @@ pub(super) struct SessionPlacement {
     stable: Timer,
     /// No move begins before this time.
     resumes_at: Time,
+    /// Targets whose moves got stuck, until the leader has replaced them in all buckets.
+    stuck: BTreeSet<Peer>,
 }
 
 impl SessionPlacement {
@@ -107,10 +109,14 @@ impl SessionPlacement {
         if is_due && self.held.values().any(|held| held[AS_TARGET] > 0) {
             self.resumes_at = now + AFTER_STUCK;
             let stuck = self.held.iter().filter(|(_, held)| held[AS_TARGET] > 0);
-            plan.lagging.extend(stuck.map(|(peer, _)| *peer));
+            self.stuck = stuck.map(|(peer, _)| *peer).collect();
         }
+        plan.lagging.extend(&self.stuck);
         plan.cancels_moves = is_due || !may_move || now < self.resumes_at;
         let mut placements = plan.placements(buckets);
+        if placements.is_empty() {
+            self.stuck.clear();
+        }
         if placements.is_empty() && may_move && is_due {
             placements = plan.moves(buckets);
         }

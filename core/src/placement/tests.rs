@@ -1090,7 +1090,7 @@ mod candidates {
             holder: peer(node, 1),
             expected: Epoch(expected),
         };
-        step(&mut fixture, 0, applied(5, grant(2, 0)));
+        fixture.owners.apply(5, grant(2, 0));
         step(&mut fixture, 0, reports(3, 0, 5));
         let gossip = &mut fixture.owners.gossip;
         gossip.set_entry(peer(2, 1), STALLED_KEY.into(), Vec::new().into());
@@ -1771,6 +1771,7 @@ fn quorum_must_be_missing_at_two_polls_before_a_node_is_advised_to_stop() {
 mod sessions {
     use super::*;
     use crate::control::SessionCommand;
+    use crate::control::sessions::AS_BACKUP;
 
     /// Applies all that the leader proposes for the buckets at that time. Returns the targets.
     fn targets(fixture: &mut Fixture, millis: u64) -> BTreeSet<NodeId> {
@@ -1863,6 +1864,46 @@ mod sessions {
         assert_eq!(targets(&mut fixture, 2000), set(&[4]));
         assert_eq!(targets(&mut fixture, 11_000), set(&[4]));
         assert_eq!(targets(&mut fixture, 12_000), set(&[1, 3]));
+    }
+
+    #[test]
+    fn stuck_target_is_replaced_in_more_buckets_than_one_entry_changes() {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        for node in 1..=3 {
+            step(&mut fixture, 0, alive(peer(node, 1)));
+        }
+        apply_next(&mut fixture, Command::Sessions(SessionCommand::Start));
+        targets(&mut fixture, 0);
+        step(&mut fixture, 0, alive(peer(4, 1)));
+        let peer = peer(2, 1);
+        apply_next(
+            &mut fixture,
+            Command::Placement(PlacementCommand::Drain { peer }),
+        );
+        // n4 has no buckets, so it is the target for all 341 that n2 is the backup of.
+        assert_eq!(targets(&mut fixture, 1000), set(&[4]));
+        assert_eq!(targets(&mut fixture, 12_000), set(&[1, 3]));
+    }
+
+    #[test]
+    fn stalled_owner_gets_no_buckets_although_the_targets_of_its_moves_are_stuck() {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        for node in 1..=5 {
+            step(&mut fixture, 0, alive(peer(node, 1)));
+        }
+        apply_next(&mut fixture, Command::Sessions(SessionCommand::Start));
+        targets(&mut fixture, 0);
+        let gossip = &mut fixture.owners.gossip;
+        gossip.set_entry(peer(4, 1), STALLED_KEY.into(), Vec::new().into());
+        let drain = PlacementCommand::Drain { peer: peer(2, 1) };
+        apply_next(&mut fixture, Command::Placement(drain));
+        assert_eq!(targets(&mut fixture, 1000), set(&[1, 3, 5]));
+        targets(&mut fixture, 12_000);
+        let held = |it: &Fixture| it.owners.state.buckets().holders()[&peer(4, 1)];
+        let before = held(&fixture)[AS_BACKUP];
+        fixture.set_member(peer(5, 1), MemberState::Dead, |_| {});
+        targets(&mut fixture, 13_000);
+        assert!(held(&fixture)[AS_BACKUP] <= before);
     }
 }
 
