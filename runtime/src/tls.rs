@@ -38,6 +38,9 @@ use crate::runtime::hash_key_entropy;
 const RECORD_OVERHEAD: usize = 64;
 /// The plain text of a full record.
 const RECORD_PLAIN: usize = 16 * 1024;
+/// The most bytes in the records of an incomplete handshake message. rustls limits the message to
+/// 64 KiB, but retains its records, which padding can make thousands of times as long.
+const RETAINED_MAX: usize = 128 * 1024;
 
 /// The TLS configuration for both outgoing and incoming connections.
 #[derive(Clone)]
@@ -352,8 +355,12 @@ impl Session {
         // rustls retains a record that holds a fragment of a handshake message, even an empty one.
         // It then keeps an offset into `received`, and would panic in `write`, which passes no
         // bytes. After the handshake no honest peer splits such a message.
-        if phase == Phase::Open && !self.is_peer_closed && self.retained > 0 {
-            let error = Error::General("part of a handshake message after the handshake".into());
+        let is_split = phase == Phase::Open && !self.is_peer_closed && self.retained > 0;
+        if is_split || self.retained > RETAINED_MAX {
+            let error = Error::General(match is_split {
+                true => "part of a handshake message after the handshake".into(),
+                false => "the records of a handshake message are too long".into(),
+            });
             self.end = Some(error.clone());
             return Err(error);
         }
@@ -764,6 +771,17 @@ mod tests {
             client.open(&alert),
             (_, Err(Error::AlertReceived(_)))
         ));
+    }
+
+    #[test]
+    fn records_of_an_incomplete_handshake_message_are_bounded() {
+        let mut server = Party::new(settings(&issuer(), "n2.test.quorate").server());
+        // A ClientHello of 65 535 bytes begins, and continues with one byte in each record.
+        let header = [22, 3, 1, 0, 4, 1, 0, 0xFF, 0xFF];
+        assert_eq!(server.shake(&header), Ok(Phase::Handshaking));
+        let records = [22, 3, 1, 0, 1, 0].repeat(20_000);
+        assert_eq!(server.shake(&records), Ok(Phase::Handshaking));
+        assert!(server.shake(&records).is_err());
     }
 
     #[test]
