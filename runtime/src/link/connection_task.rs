@@ -315,6 +315,7 @@ impl<S: Runtime> ConnectionTask<S> {
             let reason = PeerRefusal::not_joining(Holder::clone(&external.holder));
             return Some(ConnectionEnd::Refused(reason));
         }
+        let mut established = None;
         let driver_event = match events {
             ConnectionEvent::Established(hello) if peer.external().is_some() => {
                 self.connection.admit();
@@ -322,7 +323,7 @@ impl<S: Runtime> ConnectionTask<S> {
                 return None;
             }
             ConnectionEvent::Established(hello) => {
-                self.peer = Some(hello.peer);
+                established = Some(hello.peer);
                 let (address, dialed) = match self.origin {
                     Origin::Dialed { .. } => (self.address, true),
                     Origin::Accepted { .. } => (hello.address, false),
@@ -365,12 +366,10 @@ impl<S: Runtime> ConnectionTask<S> {
                 return Some(end);
             }
         };
-        self.context
-            .mailbox
-            .send(driver_event)
-            .await
-            .err()
-            .map(|_driver_gone| ConnectionEnd::Local)
+        let sent = self.context.mailbox.send(driver_event).await;
+        // Only now: if the connection ends while `LinkUp` waits, its dial must count as failed.
+        self.peer = self.peer.or(established);
+        sent.err().map(|_driver_gone| ConnectionEnd::Local)
     }
 }
 
