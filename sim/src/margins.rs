@@ -55,6 +55,11 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
             "`expect {it}` is met immediately: write `for` if it must hold all the time"
         ));
     }
+    if let Some(it) = plan.expect.iter().find(|it| covers_no_time(it)) {
+        warnings.push(format!(
+            "`expect {it}` covers no time: add `for`, or write it on a line of its own"
+        ));
+    }
     let mut faults = plan.faults.iter().map(|it| &it.fault);
     if let Some(it) = faults.find(|it| matches!(it, Fault::Restart(Some(Who::Role(_)), _))) {
         warnings.push(format!(
@@ -89,6 +94,12 @@ fn is_met_at_once(expectation: &Expectation) -> bool {
             | Claim::Count(_, Compare::Equal, 0)
     );
     is_negative && matches!(expectation.when, When::Within(_))
+}
+
+/// Whether an expectation says that nothing happens from its event until that same moment.
+fn covers_no_time(expectation: &Expectation) -> bool {
+    matches!(expectation.claim, Claim::SameLeader | Claim::Never(..))
+        && expectation.deadline() == expectation.since
 }
 
 fn hostile_voter(plan: &Plan) -> Option<String> {

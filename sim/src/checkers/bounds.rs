@@ -80,8 +80,11 @@ impl Checkers {
         checkers.leader_steps_down.extra_ns = extra(bound, &|it| bound + 2 * timeout(it));
         // One timeout to miss the leader, and three for split votes. Healed clocks do not drift.
         let elections = 4 * (most(timeout) + most(|it| ns(it.raft.election_priority_delay)));
-        checkers.progress.extra_ns = elections;
-        checkers.core_goes_on.extra_ns = elections;
+        // A write may take four pauses of its client. The bounds allow for pauses of a second.
+        let pauses = 4 * plan.workload.interval.ns().saturating_sub(1_000_000_000);
+        checkers.progress.extra_ns = elections + pauses;
+        checkers.core_goes_on.extra_ns = elections + pauses;
+        checkers.hostile_peer.extra_ns = pauses;
         checkers.placement_settles.extra_ns = elections;
         let bound = witnesses_transfer_leadership::BOUND_NS;
         checkers.witnesses_transfer_leadership.extra_ns =

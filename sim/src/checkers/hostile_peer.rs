@@ -22,6 +22,8 @@ pub const HELD_BYTES_MAX: u64 = 64 << 20;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     decided_at: Option<u64>,
+    /// Extra time for the slow clients of this run.
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
@@ -37,7 +39,7 @@ impl Checker {
     pub fn check(&self, now: u64) -> Verdict {
         let since = self.decided_at.map_or(0, |at| now.saturating_sub(at));
         must!(
-            since <= GAP_NS,
+            since <= GAP_NS + self.extra_ns,
             "no write was decided for {} ms",
             since / 1_000_000
         )

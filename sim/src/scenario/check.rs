@@ -249,11 +249,10 @@ impl Draft {
 
     /// Runs the core's configuration validation, and attributes each error to a line.
     fn check_settings(&mut self) {
-        for node in 1..=self.plan.nodes {
-            let of_node = |it: &crate::plan::Setting| it.node == Some(node);
-            if node > 1 && !self.plan.settings.iter().any(of_node) {
-                continue;
-            }
+        let has_own = |node: &u64| self.plan.settings.iter().any(|it| it.node == Some(*node));
+        // The first node without settings of its own stands for all such nodes.
+        let plain = (1..=self.plan.nodes).find(|it| !has_own(it));
+        for node in (1..=self.plan.nodes).filter(|it| has_own(it) || plain == Some(*it)) {
             let Err(error) = super::settings::config(&self.plan, node, 0) else {
                 continue;
             };

@@ -599,6 +599,31 @@ fn idle_clients_do_not_count_as_a_stalled_cluster() {
 }
 
 #[test]
+fn slow_clients_do_not_count_as_a_stalled_cluster() {
+    assert_passes("nodes 3\nclients 1 every 2min\nheal at 5s\nend at 30s");
+    assert_passes("nodes 4\nvoters 3\nclients 1 every 2min\nat 2s hostile n4\nend at 15s");
+}
+
+#[test]
+fn node_may_join_long_after_the_heal() {
+    assert_passes("nodes 4\nvoters 3\nheal at 2s\nat 30099999us join n4");
+}
+
+#[test]
+fn writes_count_as_lost_if_no_node_runs() {
+    let text = "nodes 3\nat 3s crash all wiped\nexpect acknowledged lost 0";
+    let report = des::run(&Plan::from_text("t", text).unwrap(), Options::default());
+    assert_eq!(report.unmet().count(), 1);
+}
+
+#[test]
+fn common_settings_are_checked_although_the_first_node_overrides_them() {
+    let text = "config raft.heartbeat_interval 100ms\nconfig raft.election_timeout_min 200ms\n\
+                config raft.heartbeat_interval 50ms on n1";
+    refused(text, "2:1", "election_timeout_min");
+}
+
+#[test]
 fn outage_until_the_end_counts_as_a_gap() {
     let text = "nodes 3\nat 5s crash n1 n2\nexpect gap <= 1s\nend at 20s";
     let report = des::run(&Plan::from_text("t", text).unwrap(), Options::default());

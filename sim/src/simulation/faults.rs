@@ -11,7 +11,8 @@ use crate::checkers::liveness_core::LivenessCore;
 use crate::engine::Due;
 use crate::marks::Mark;
 use crate::plan::{
-    CrashPoint, DiskOutcome, Fault, NetworkLinks, PartitionMember, RaftRole, RestartOptions, Who,
+    CrashPoint, DiskOutcome, Fault, NetworkLinks, NodeCommand, PartitionMember, RaftRole,
+    RestartOptions, Who,
 };
 use crate::record::What;
 use crate::span::Span;
@@ -33,6 +34,11 @@ impl Simulation {
         self.had_fault = true;
         if !fault.is_benign() {
             self.checkers.core_goes_on.disturbed();
+        }
+        if let Fault::Join(_) | Fault::Ask(_, NodeCommand::Leave | NodeCommand::RemoveNode(_)) =
+            fault
+        {
+            self.planned_change_at = Some(self.now);
         }
         self.trace.note(self.now, &index);
         self.note_fault(index);

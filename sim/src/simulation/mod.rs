@@ -151,8 +151,8 @@ pub(crate) struct Simulation {
     marks: Marks,
     /// At least one fault has been injected.
     had_fault: bool,
-    /// When a rolling restart last stopped a process.
-    planned_stop_at: Option<u64>,
+    /// When a join, a leave, a removal or a rolling restart last changed the members.
+    planned_change_at: Option<u64>,
     /// Counts process starts and ends, so it changes whenever the set of running boots does.
     process_changes: u64,
     /// The host at which the next periodic check starts.
@@ -244,7 +244,7 @@ impl Simulation {
             totals: Totals::default(),
             marks: Marks::default(),
             had_fault: false,
-            planned_stop_at: None,
+            planned_change_at: None,
             process_changes: 0,
             next_to_check: 0,
             next_sender: 0,

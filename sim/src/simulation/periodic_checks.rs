@@ -26,9 +26,9 @@ use crate::span::Span;
 const MEMBERS_PER_CHECK: usize = 1_000;
 /// This long after the heal, every node must have all acknowledged writes.
 const SETTLED: Span = Span::from_ms(25_000);
-/// A rolling restart may continue after the heal. The member lists have this long to follow each
-/// turn.
-const RESTART_KNOWN: Span = Span::from_ms(10_000);
+/// Nodes may join, leave and take their turn in a rolling restart after the heal. The member lists
+/// have this long to follow each change.
+const CHANGE_KNOWN: Span = Span::from_ms(10_000);
 /// The interval between periodic checks.
 pub(super) const CHECK_INTERVAL_NS: u64 = 100_000_000;
 
@@ -201,8 +201,8 @@ impl Simulation {
             false => since,
         };
         let agree = (self.checkers.membership_converges).check(since, outlier, &truth);
-        let is_recent = |stop| self.now < stop + RESTART_KNOWN.ns();
-        if !self.planned_stop_at.is_some_and(is_recent) {
+        let is_recent = |change| self.now < change + CHANGE_KNOWN.ns();
+        if !self.planned_change_at.is_some_and(is_recent) {
             self.verify("membership_converges", agree);
         }
         if self.now.is_multiple_of(GOSSIP_INTERVAL_NS) {
@@ -299,7 +299,10 @@ impl Simulation {
             .filter(runs)
             .map(|index| self.missing(index, |_, _| true));
         let nowhere = nowhere.map(|missing| missing.into_iter().collect::<BTreeSet<_>>());
-        lost.extend(nowhere.reduce(|one, two| &one & &two).unwrap_or_default());
+        let Some(nowhere) = nowhere.reduce(|one, two| &one & &two) else {
+            return self.checkers.acknowledged_survive.count();
+        };
+        lost.extend(nowhere);
         lost.len() as u64
     }
 

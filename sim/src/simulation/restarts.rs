@@ -50,7 +50,7 @@ impl Simulation {
             return false;
         }
         if is_due {
-            self.planned_stop_at = Some(self.now);
+            self.planned_change_at = Some(self.now);
             self.stop(index, "its turn in a rolling restart", Some(DOWN));
         }
         is_due
