@@ -304,7 +304,7 @@ impl Database {
         std::future::pending().await
     }
 
-    /// Records which nodes have a table, as its owner.
+    /// Records which nodes have a table, as its owner. Retries until the outcome is known.
     async fn place(
         &self,
         table: &Table,
@@ -317,8 +317,14 @@ impl Database {
             table,
             copies: copies.clone(),
         };
-        catalog.apply(place).await??;
-        Ok(copies)
+        loop {
+            match catalog.apply(place.clone()).await {
+                Ok(placed) => return Ok(placed.map(|()| copies)?),
+                // It may still take effect, so the list of copies is not certain yet.
+                Err(error) => eprintln!("{}: table {table}: {error}", self.me()),
+            }
+            sleep(Duration::from_millis(PAUSE_MAX_MS)).await;
+        }
     }
 
     async fn send_copy(

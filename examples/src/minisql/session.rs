@@ -17,7 +17,7 @@ use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::catalog::Change;
 use crate::database::Database;
@@ -469,6 +469,10 @@ impl Session {
         };
         loop {
             let answer = self.database.route(&table, &sql, &look, until).await?;
+            if sql.starts_with("EXPLAIN") {
+                // It changes nothing, and its answer differs from copy to copy.
+                return Ok(answer);
+            }
             let step = (statement.clone(), answer.clone());
             if let Some(transaction) = &mut self.transaction {
                 transaction.steps.entry(table).or_default().push(step);
@@ -530,7 +534,8 @@ impl Session {
 
     async fn saved(&mut self) -> Result<&mut quorate_tokio::Session, SqlError> {
         if self.saved.is_none() {
-            let opened = self.database.manager.sessions().open().await;
+            let sessions = self.database.manager.sessions();
+            let opened = in_time(self.until(), sessions.open()).await?;
             self.saved = Some(opened.map_err(lost)?);
         }
         let saved = self.saved.as_mut();
@@ -542,15 +547,21 @@ impl Session {
         if self.saved.is_none() && self.state == State::default() {
             return Ok(Done::Command(command.to_owned(), None));
         }
-        let state = encode(&self.state);
-        let saved = self.saved().await?;
-        let next = saved.next_sequence();
-        let done = saved.save(next, state, []).await;
-        if let Err(Error::SessionLost { .. }) = done {
-            // The state is still here, and the next change saves it in another session.
-            self.saved = None;
+        let (state, until) = (encode(&self.state), self.until());
+        loop {
+            let saved = self.saved().await?;
+            let next = saved.next_sequence();
+            match in_time(until, saved.save(next, state.clone(), [])).await {
+                // It has expired, or both of its nodes have died. The state is still here.
+                Ok(Err(Error::SessionLost { .. })) => self.saved = None,
+                Ok(done) => break done.map_err(lost)?,
+                Err(late) => {
+                    // Its sequence number is in doubt, so the next change opens another session.
+                    self.saved = None;
+                    return Err(late);
+                }
+            }
         }
-        done.map_err(lost)?;
         Ok(Done::Command(command.to_owned(), None))
     }
 
@@ -558,7 +569,8 @@ impl Session {
     async fn resume(&mut self, id: &str) -> Result<(), SqlError> {
         let id = id.parse().map_err(|error| SqlError::new("22023", error))?;
         let sessions = self.database.manager.sessions();
-        let saved = sessions.resume(id).await.map_err(lost)?;
+        let saved = in_time(self.until(), sessions.resume(id)).await?;
+        let saved = saved.map_err(lost)?;
         if !saved.state().is_empty() {
             self.state = decode(saved.state())?;
         }
@@ -581,6 +593,14 @@ impl Session {
             changed: 0,
         }))
     }
+}
+
+/// Limits a call of a session, which has no timeout of its own. It gets at least a second, so that
+/// a short `statement_timeout` can be set.
+async fn in_time<T>(until: Instant, call: impl Future<Output = T>) -> Result<T, SqlError> {
+    let until = until.max(Instant::now() + Duration::from_secs(1));
+    let done = timeout_at(until, call).await;
+    done.map_err(|_| SqlError::new("08007", "the nodes of the session do not answer"))
 }
 
 /// The name of the variable in a `SHOW`.
