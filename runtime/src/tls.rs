@@ -774,6 +774,33 @@ mod tests {
     }
 
     #[test]
+    fn long_certificate_chain_is_refused_by_client_and_server() {
+        let issuer = issuer();
+        let ours = settings(&issuer, "n1.test.quorate");
+        for (intermediates, is_accepted) in [(4, true), (5, false)] {
+            let mut identity = identity(&issuer, "n2.test.quorate");
+            identity
+                .chain
+                .resize(1 + intermediates, issuer.der().clone());
+            let theirs = Settings::new(&identity, provider()).expect("usable");
+            let (mut client, mut server) = (Party::new(theirs.client()), Party::new(ours.server()));
+            assert_eq!(shake(&mut client, &mut server, 1000).1.is_ok(), is_accepted);
+            let (mut client, mut server) = (Party::new(ours.client()), Party::new(theirs.server()));
+            assert_eq!(shake(&mut client, &mut server, 1000).0.is_ok(), is_accepted);
+        }
+    }
+
+    #[test]
+    fn refusal_quotes_little_of_a_certificate() {
+        let problem = rustls::CertificateError::InvalidPurposeContext {
+            required: rustls::ExtendedKeyPurpose::ClientAuth,
+            presented: vec![rustls::ExtendedKeyPurpose::Other(vec![127; 60_000])],
+        };
+        let refusal = crate::peer_refusal::PeerRefusal::of_tls(&problem.into());
+        assert!(refusal.to_string().len() < 400);
+    }
+
+    #[test]
     fn records_of_an_incomplete_handshake_message_are_bounded() {
         let mut server = Party::new(settings(&issuer(), "n2.test.quorate").server());
         // A ClientHello of 65 535 bytes begins, and continues with one byte in each record.

@@ -23,6 +23,10 @@ use super::certificate;
 use crate::holder::{Holder, NameProblem, Subject, subject_of};
 use crate::identity::{Admission, Identity};
 
+/// The most certificates that may follow the first one in a chain. Verification tries them in every
+/// order, so a stranger could keep a node busy for a minute with a long chain.
+const INTERMEDIATES_MAX: usize = 4;
+
 /// A certificate that our authorities vouch for, but whose name is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NameRefused {
@@ -83,6 +87,7 @@ impl PeerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
+        check_length(intermediates)?;
         let parsed = ParsedCertificate::try_from(end_entity)?;
         verify_server_cert_signed_by_trust_anchor(
             &parsed,
@@ -112,6 +117,14 @@ impl PeerVerifier {
         };
         Err(CertificateError::Other(OtherError(Arc::new(refused))).into())
     }
+}
+
+fn check_length(intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
+    if intermediates.len() > INTERMEDIATES_MAX {
+        let what = format!("the chain has more than {INTERMEDIATES_MAX} intermediate certificates");
+        return Err(Error::General(what));
+    }
+    Ok(())
 }
 
 impl ServerCertVerifier for PeerVerifier {
@@ -161,6 +174,7 @@ impl ClientCertVerifier for PeerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        check_length(intermediates)?;
         let verified = self
             .clients
             .verify_client_cert(end_entity, intermediates, now)?;
