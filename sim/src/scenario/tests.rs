@@ -610,6 +610,37 @@ fn node_may_join_long_after_the_heal() {
 }
 
 #[test]
+fn corrupt_node_may_get_a_new_disk_long_after_the_heal() {
+    assert_passes(
+        "nodes 5\nat 5s flip bit on n2\nat 6s crash n2, restart after 1s\nheal at 10s\n\
+         at 40099ms restart n2 rebuilt\nend at 70s",
+    );
+}
+
+#[test]
+fn event_at_the_start_reaches_every_node() {
+    for event in ["crash n2 n3", "pause n2; pause n3"] {
+        assert_passes(&format!(
+            "nodes 3\nat 0s {event}\nexpect acknowledged <= 0\nend at 5s"
+        ));
+    }
+}
+
+#[test]
+fn leader_that_was_briefly_cut_off_is_not_a_new_leader() {
+    let text = "nodes 3\nat 5s isolate leader\nafter 20ms heal\nend at 10s";
+    assert_passes(&text.replace("heal", "heal\nexpect same leader for 2s"));
+}
+
+#[test]
+fn voters_may_grow_to_their_target_beside_a_hostile_client() {
+    assert_passes(
+        "nodes 5\nvoters 3\nconfig voter_management.target 5\n\
+         at 20s hostile client of n2 for 2s\nend at 25s",
+    );
+}
+
+#[test]
 fn writes_count_as_lost_if_no_node_runs() {
     let text = "nodes 3\nat 3s crash all wiped\nexpect acknowledged lost 0";
     let report = des::run(&Plan::from_text("t", text).unwrap(), Options::default());

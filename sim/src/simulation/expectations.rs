@@ -92,10 +92,9 @@ impl Simulation {
             let since = tracker.expectation.since.ns();
             if !tracker.begun && since <= now {
                 tracker.begun = true;
-                let leader = self.leader();
-                let paused = leader.map(|it| &self.hosts[it]).filter(|it| it.paused);
-                let leader = self.quorum_leader().map(|(leader, _)| leader);
-                tracker.leader = leader.or(paused.map(|it| it.id));
+                // A leader that is paused or cut off has no majority, but has not stepped down.
+                let any = self.leader().map(|it| self.hosts[it].id);
+                tracker.leader = self.quorum_leader().map(|(leader, _)| leader).or(any);
                 tracker.subject = self.subject_of(&tracker.expectation.claim);
             }
             if tracker.verdict.is_none() {

@@ -45,6 +45,12 @@ impl Simulation {
         if let Some(lasts) = lasts {
             self.queue.push(self.now + lasts.ns(), Due::FaultEnd(index));
         }
+        // Nodes start one after another, and an event at 0s must not miss its node.
+        if let Fault::Crash(who, _) | Fault::Pause(who) | Fault::Ask(who, _) = fault
+            && let Some(host) = self.resolve(who).filter(|it| self.hosts[*it].boot == 0)
+        {
+            self.on_restart(host);
+        }
         self.apply_fault(index, fault, lasts);
     }
 
@@ -128,6 +134,7 @@ impl Simulation {
             let is_another = matches!(outcome, DiskOutcome::Rebuilt | DiskOutcome::Wiped);
             if is_another && state.condition == Condition::Corrupt {
                 state.condition = Condition::Ready;
+                self.planned_change_at = Some(self.now);
             }
         }
         state.is_older = options.older;

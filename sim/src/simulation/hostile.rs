@@ -335,9 +335,13 @@ impl Simulation {
             let holders = state.buckets().holders().keys().copied();
             verdict = verdict
                 .and(hostile_peer::check_members(me, is_live, &truth, all))
-                .and(hostile_peer::check_voters(me, voters, &initial))
                 .and(hostile_peer::check_primary(me, hostile_holder))
                 .and(hostile_peer::check_holders(me, holders, self.plan.nodes));
+            // With another target, the cluster changes its voters by itself.
+            let target = view.config().voter_management.target;
+            if target == 0 || target == initial.len() {
+                verdict = verdict.and(hostile_peer::check_voters(me, voters, &initial));
+            }
             if self.now.is_multiple_of(MEMORY_CHECK_NS) {
                 verdict = verdict.and(hostile_peer::holds(me, self.held_by(index)));
             }

@@ -151,7 +151,7 @@ pub(crate) struct Simulation {
     marks: Marks,
     /// At least one fault has been injected.
     had_fault: bool,
-    /// When a join, a leave, a removal or a rolling restart last changed the members.
+    /// When a join, a leave, a removal, a new disk or a rolling restart last changed the members.
     planned_change_at: Option<u64>,
     /// Counts process starts and ends, so it changes whenever the set of running boots does.
     process_changes: u64,
