@@ -4,8 +4,11 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_tests::cluster::wait_for_status;
-use quorate_tokio::ClusterNetworkManager;
+use quorate_tests::cluster::{wait_for_status, with_timeout};
+use quorate_tokio::core::control;
+use quorate_tokio::core::voters::VoterChange;
+use quorate_tokio::runtime::TokioRuntime;
+use quorate_tokio::{ClusterNetworkManager, NodeId};
 
 /// Returns what the command prints: its output, or its error if it fails.
 fn quorate(words: &str, paths: &[impl AsRef<OsStr>]) -> Result<String, String> {
@@ -19,14 +22,20 @@ fn quorate(words: &str, paths: &[impl AsRef<OsStr>]) -> Result<String, String> {
     }
 }
 
-/// Runs three voters until each has a log, stops them, and returns their home directories.
-async fn stopped_cluster(directory: &Path, name: &str) -> [PathBuf; 3] {
+/// Runs the voters n1 to n3 and any further nodes until each has a log. Returns them with their
+/// home directories.
+async fn cluster<const N: usize>(
+    directory: &Path,
+    name: &str,
+) -> (Vec<ClusterNetworkManager>, [PathBuf; N]) {
     let out = directory.join(name);
-    let words = format!("certs new --cluster {name} --nodes 3 --out");
+    let words = format!("certs new --cluster {name} --nodes {N} --out");
     quorate(&words, &[&out]).expect("certificates");
-    let homes = ["n1", "n2", "n3"].map(|node| out.join(node));
+    let homes = std::array::from_fn(|index| out.join(format!("n{}", index + 1)));
     let mut nodes = Vec::new();
     for home in &homes {
+        let config = "voters = [1, 2, 3]\n[voter_management]\ntarget = 0\n";
+        std::fs::write(home.join("quorate.toml"), config).expect("written");
         let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
         let node = builder.build().await.expect("a node");
         node.start().await.expect("it starts");
@@ -39,10 +48,44 @@ async fn stopped_cluster(directory: &Path, name: &str) -> [PathBuf; 3] {
     for node in &nodes {
         wait_for_status(node, |status| (status.applied.0 > 0).then_some(())).await;
     }
+    (nodes, homes)
+}
+
+/// Returns the home directories of three voters that have run and stopped.
+async fn stopped_cluster(directory: &Path, name: &str) -> [PathBuf; 3] {
+    let (nodes, homes) = cluster(directory, name).await;
     for node in &nodes {
         node.shutdown().await;
     }
     homes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recover_accepts_a_majority_that_missed_the_promotion_of_its_best_node() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (nodes, [one, two, _, four, five]) = cluster(directory.path(), "prod").await;
+    nodes[1].shutdown().await;
+    nodes[4].shutdown().await;
+    let (add, remove) = ([NodeId(4)].into(), [NodeId(3)].into());
+    let swap = control::Command::ChangeVoters(VoterChange { add, remove });
+    // The leader refuses until it finds n4 ready.
+    let swapped = async {
+        while !(nodes[0].propose(swap.clone()).await).is_ok_and(|it| it.outcome.is_ok()) {}
+    };
+    with_timeout(&TokioRuntime::default(), "the change", swapped).await;
+    for node in [&nodes[0], &nodes[3]] {
+        wait_for_status(node, |it| (!it.voters.contains(NodeId(3))).then_some(())).await;
+    }
+    for node in &nodes {
+        node.shutdown().await;
+    }
+    let error = quorate("recover", &[&one, &two]).expect_err("they can elect n1");
+    assert!(error.contains("start them"), "{error}");
+    for homes in [&[&two, &four][..], &[&two, &four, &five]] {
+        let plan = quorate("recover", homes).expect("they can elect nobody");
+        assert!(plan.contains("only n4 knows"), "{plan}");
+        assert!(plan.contains("n4 has everything"), "{plan}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

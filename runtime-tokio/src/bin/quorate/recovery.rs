@@ -10,7 +10,9 @@ use clap::Args;
 use quorate_tokio::core::quorum::{self, Verdict};
 use quorate_tokio::core::voters::Voters;
 use quorate_tokio::id::Generation;
-use quorate_tokio::{Backup, Builder, ClusterNetworkManager, DATA_DIRECTORY, NodeId, Survivor};
+use quorate_tokio::{
+    Backup, Builder, ClusterNetworkManager, DATA_DIRECTORY, LOCK_FILE, NodeId, Survivor,
+};
 use rustix::process::geteuid;
 
 use crate::output::Result;
@@ -88,8 +90,8 @@ pub(crate) async fn restore(options: &RestoreOptions) -> Result<String> {
 pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
     let mut found = Vec::new();
     for home in &options.homes {
-        if !home.join(DATA_DIRECTORY).exists() {
-            // Examining it would create one.
+        if !home.join(DATA_DIRECTORY).join(LOCK_FILE).exists() {
+            // Examining it would create that file.
             refuse_root(home)?;
         }
         let survivor = stopped(home).examine().await;
@@ -169,15 +171,21 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
         )
         .into());
     }
-    if majority == Verdict::Won {
-        let here = list(here.iter());
-        return Err(format!(
-            "{here} are a majority of the voters: start them, and the cluster continues without \
-             loss"
-        )
-        .into());
-    }
     let mut text = String::new();
+    if majority == Verdict::Won {
+        let is_stuck = is_unknown_voter(survivors, best);
+        let (here, best) = (list(here.iter()), best.node);
+        let fact = format!("{here} are a majority of the voters");
+        if !is_stuck {
+            return Err(
+                format!("{fact}: start them, and the cluster continues without loss").into(),
+            );
+        }
+        writeln!(
+            text,
+            "{fact}, but can elect no leader: only {best} knows that it has become one."
+        )?;
+    }
     for survivor in survivors {
         let Survivor {
             node, index, term, ..
@@ -213,6 +221,17 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
         )?;
     }
     Ok(text)
+}
+
+/// Whether the survivors need `best` as their leader, but have all missed its promotion. They would
+/// elect it only if another node confirmed that it votes.
+fn is_unknown_voter(survivors: &[&Survivor], best: &Survivor) -> bool {
+    let others = || survivors.iter().filter(|it| it.node != best.node);
+    let is_other = |node| Some(others().any(|it| it.node == node));
+    let is_helpless = |it: &&Survivor| {
+        !it.voters.contains(best.node) && it.voters.tally(is_other) != Verdict::Won
+    };
+    best.voters.contains(best.node) && !best.voters.is_only(best.node) && others().all(is_helpless)
 }
 
 /// Whether the missing nodes may have decided something alone. During a change of the voters, a
