@@ -687,14 +687,14 @@ impl Raft {
 
     /// Whether this node, as the leader, replicates to a voter: the voter holds the log up to
     /// `index`, and has acknowledged a message within an election timeout. A voter with a stalled
-    /// disk acknowledges nothing.
+    /// disk acknowledges nothing. The leader itself must have `index` on its disk.
     #[must_use]
     pub fn replicates_to(&self, now: Time, node: NodeId, index: LogIndex) -> bool {
         let RaftState::Leader(state) = &self.state else {
             return false;
         };
         let timeout = self.extended(now, self.config.election_timeout_max);
-        node == self.me
+        node == self.me && state.matched >= index
             || state.followers.get(&node).is_some_and(|it| {
                 !it.is_catching_up() && it.matched >= index && it.is_reachable(now, timeout)
             })
