@@ -839,7 +839,8 @@ mod tests {
 
     #[test]
     fn leader_by_transfer_is_explained_by_the_reason_of_the_transfer() {
-        let text = explained("at 2s ask leader drain", 2, Fact::Leader, None);
+        let events = "at 1s transfer leadership to n1\nat 2s crash n3\nat 3s ask n1 drain";
+        let text = explained(events, 2, Fact::Leader, None);
         assert!(text.contains("hands over to n2 (Draining)"), "{text}");
     }
 

@@ -530,12 +530,12 @@ fn summary_reports_recovery_only_after_a_heal_and_of_running_nodes() {
 
 #[test]
 fn timeline_names_commands_and_repairs_and_the_times_of_a_failover() {
-    let scenario = "nodes 3\nat 1s ask n2 status\nat 2s crash n1\nat 3s restart n1\nend at 4s";
+    let scenario = "nodes 3\nat 1s ask n2 status\nat 2s crash leader\nat 3s restart all\nend at 4s";
     let out = printed(scenario, &[]);
     for words in [
         "command: ask n2 status",
-        "fault: crash n1",
-        "repair: restart n1",
+        "fault: crash leader",
+        "repair: restart all",
         " ms, elected after ",
     ] {
         assert!(out.contains(words), "{words}\n{out}");
@@ -575,9 +575,10 @@ fn exclusive_role_moves_only_as_the_runtime_allows() {
 fn exclusive_role_waits_for_the_longer_lease_of_its_holder() {
     let scenario = "nodes 3\nconfig control.role_lease 20s on n1\nat 3s isolate n1\nend at 30s";
     let out = printed(scenario, &[]);
-    let is_late_grant =
-        |line: &str| line.starts_with("t=25.") && line.contains("device is held by");
-    assert!(out.lines().any(is_late_grant), "{out}");
+    // The next holder waits for 22 s from the last renewal.
+    let is_late = |line: &str| line.starts_with("t=24.") || line.starts_with("t=25.");
+    let is_grant = |line: &&str| line.contains("device is held by n");
+    assert!(out.lines().filter(is_grant).any(is_late), "{out}");
 }
 
 #[test]

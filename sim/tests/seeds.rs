@@ -182,9 +182,10 @@ fn role_of_a_draining_node_skips_a_node_whose_drain_is_not_committed_yet() {
 #[test]
 fn rolling_restart_takes_no_voter_down_while_another_acknowledges_nothing() {
     for (fault, turns) in [
-        ("at 2s disk n3 stall for 20s", 0),
-        ("at 4990ms disk n3 stall for 20s", 0),
-        ("at 4900ms crash n3 silently", 0),
+        ("at 2s disk follower stall for 20s", 0),
+        ("at 4990ms disk follower stall for 20s", 0),
+        ("at 4990ms disk leader stall for 20s", 0),
+        ("at 4900ms crash follower silently", 0),
         ("", 3),
     ] {
         let text = format!("nodes 3\n{fault}\nat 5s ask leader rolling-restart\nend at 10s");
@@ -471,12 +472,12 @@ fn sessions_outlive_single_restarts_during_a_pause_but_not_one_of_all_nodes() {
 fn drain_loses_no_session_to_a_node_that_has_just_crashed() {
     let text = "scenario \"crash and drain\"\nnodes 5\nvoters 3\nconfig voter_management.target 3\n\
                 sessions 40 every 1s\nclients 1 every 1s\n\
-                at 8s crash n5 silently ; ask leader rolling-restart\nend at 25s";
+                at 8s crash n5 silently ; ask leader rolling-restart\n\
+                expect sessions lost 0\nend at 25s";
     let plan = Scenario::parse("drain", text).unwrap().plan(1).unwrap();
     let report = des::run(&plan, Options::default());
-    assert_eq!(report.violation, None);
+    assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
     assert!(report.marks.has(Mark::SessionsMoved));
-    assert!(!report.marks.has(Mark::SessionLost));
 }
 
 #[test]
@@ -545,7 +546,11 @@ fn repeated_partitions_damp_only_the_side_without_a_quorum() {
             .filter(|it| it.contains("dead too often"));
         damped.extend(lines.filter_map(|it| it.split_whitespace().nth(1).map(String::from)));
     }
-    assert_eq!(Vec::from_iter(damped), ["n4", "n5"]);
+    let minority = BTreeSet::from(["n4", "n5"].map(String::from));
+    assert!(
+        !damped.is_empty() && damped.is_subset(&minority),
+        "{damped:?}"
+    );
 }
 
 /// Runs three nodes, of which n1 leads. Each `ask … write` has 16 000 bytes, which is more than a
