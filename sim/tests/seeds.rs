@@ -393,6 +393,28 @@ fn leader_keeps_its_vote_while_the_disk_of_a_remaining_voter_stalls() {
     assert!(!all.iter().any(is_late_change));
 }
 
+/// The leader cannot hand over: n2 is a witness, and n3 drains.
+#[test]
+fn voter_stays_while_the_disk_of_the_leader_stalls() {
+    let text = "nodes 3
+        clients none
+        zombies none
+        config bootstrap agreed
+        config witness true on n2
+        config voter_management.target 0
+        at 2s transfer leadership to n1
+        at 4s drain n3
+        at 15s ask n1 barrier
+        at 15100ms disk n1 stall
+        at 15200ms ask n1 barrier
+        at 16s remove voter n3
+        at 17s ask n1 barrier
+        expect answered within 1s";
+    let plan = Plan::from_text("the test", text).expect("a plan");
+    let report = des::run(&plan, Options::default());
+    assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
+}
+
 #[test]
 fn node_leaves_unless_it_is_the_only_bridge_between_the_other_voters() {
     let two_relays = "nodes 5\nvoters 3\nconfig voter_management.target 0\n\

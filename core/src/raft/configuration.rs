@@ -168,7 +168,9 @@ impl Raft {
         // A follower rejects an append without a sync, so only a match shows that it keeps up.
         let is_ready =
             |it: &Progress| is_reachable(it) && !it.is_disconnected && !it.is_catching_up();
-        if !state.reached(new, (self.me, true), is_ready) {
+        let is_stalled =
+            state.stalled_at == Some(state.matched) && state.matched < self.log.last_index();
+        if !state.reached(new, (self.me, !is_stalled), is_ready) {
             return false;
         }
         let answers = |node| state.followers.get(&node).is_some_and(is_reachable);
