@@ -66,6 +66,10 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
             "`{it}` does nothing, because that node runs: write `restart all` or `restart after`"
         ));
     }
+    let links = plan.link_profiles.iter().map(|(links, _)| links);
+    if (links.flat_map(|it| it.from.iter().chain(&it.to))).any(|it| matches!(it, Who::Role(_))) {
+        warnings.push("`network` applies before any election: name nodes or zones in it".into());
+    }
     let counts_sessions =
         |it: &Expectation| matches!(it.claim, Claim::Count(Count::SessionsLost, ..));
     if plan.workload.sessions.is_none() && plan.expect.iter().any(counts_sessions) {

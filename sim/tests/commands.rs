@@ -437,7 +437,8 @@ fn default_end_leaves_time_for_transactions() {
         Plan::from_text("t", &text).expect("valid").end.ms()
     };
     assert_eq!(end(""), 28_000);
-    assert_eq!(end("heal at 5s\nexpect leader by 20s"), 35_000);
+    assert_eq!(end("heal at 5s"), 35_000);
+    assert_eq!(end("heal at 10s\nat 40s rolling restart"), 65_000);
     assert_eq!(end("end at 9s"), 9_000);
 }
 

@@ -330,7 +330,7 @@ mod tests {
             it.progress.check(now)
         });
         turns(wan, 21_800, true, |it, now| {
-            it.core_goes_on.mended(0, LivenessCore::of([N1].into()));
+            it.core_goes_on.mended(0, LivenessCore::of([N1].into()), 1);
             it.core_goes_on.check(now)
         });
         turns(wan, 16_800, true, |it, now| {

@@ -14,13 +14,17 @@ pub struct Checker {
     /// The nodes that were repaired.
     pub core: LivenessCore,
     since: Option<u64>,
+    /// The deadline is this long after `since`, without `extra_ns`.
+    bound_ns: u64,
     /// Extra time for the longer timers of this run.
     pub(super) extra_ns: u64,
 }
 
 impl Checker {
-    /// These nodes were repaired. Starts the deadline.
-    pub fn mended(&mut self, now: u64, core: LivenessCore) {
+    /// These nodes were repaired, of `running` in all. Starts the deadline.
+    pub fn mended(&mut self, now: u64, core: LivenessCore, running: usize) {
+        // Clients try nodes at random, so they need longer to find a small core.
+        self.bound_ns = BOUND_NS * (running / core.size().max(1)).max(1) as u64;
         (self.core, self.since) = (core, Some(now));
     }
 
@@ -46,7 +50,7 @@ impl Checker {
     /// The core has a quorum and has decided no write within the bound.
     pub fn check(&self, now: u64) -> Verdict {
         let since = self.since.filter(|_| self.core.has_quorum());
-        match since.filter(|since| now - since > BOUND_NS + self.extra_ns) {
+        match since.filter(|since| now - since > self.bound_ns + self.extra_ns) {
             None => Ok(()),
             Some(since) => Err(format!(
                 "no write decided {} ms after a majority of the voters was mended",
@@ -66,7 +70,7 @@ mod tests {
         let mut checker = Checker::default();
         assert_eq!(checker.check(BOUND_NS * 2), Ok(()));
         let core = LivenessCore::of([NodeId(1), NodeId(3)].into());
-        checker.mended(10, core);
+        checker.mended(10, core, 3);
         checker.decided(9);
         assert_eq!(checker.check(10 + BOUND_NS), Ok(()));
         assert!(checker.check(11 + BOUND_NS).is_err());

@@ -53,6 +53,12 @@ impl LivenessCore {
         }
     }
 
+    /// The number of nodes in the core.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.nodes.len()
+    }
+
     /// Whether the core can still commit on its own.
     #[must_use]
     pub fn has_quorum(&self) -> bool {

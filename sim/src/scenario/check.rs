@@ -86,9 +86,13 @@ impl Draft {
                     self.plan.end = self.plan.end.max(later);
                 }
             }
-            // Transactions stop well before the end. A run with a heal already allows for that.
-            if self.plan.workload.transactions.is_some() && self.plan.heal.is_none() {
-                let later = self.plan.end.plus(TRANSACTIONS_MARGIN).min(END_MAX);
+            // Transactions stop well before the end. The time after a heal allows for that.
+            if self.plan.workload.transactions.is_some() {
+                let needed = match self.plan.heal {
+                    Some(_) => self.latest.plus(AFTER_LAST_EVENT),
+                    None => self.plan.end,
+                };
+                let later = needed.plus(TRANSACTIONS_MARGIN).min(END_MAX);
                 self.plan.end = self.plan.end.max(later);
             }
         }

@@ -641,6 +641,22 @@ fn voters_may_grow_to_their_target_beside_a_hostile_client() {
 }
 
 #[test]
+fn clients_have_time_to_find_a_small_mended_majority() {
+    for seed in 1..=5 {
+        assert_passes(&format!(
+            "nodes 30\nvoters 3\nconfig voter_management.target 0\nclients 1\nzombies 0\n\
+             seed {seed}\nat 5s partition n1 n2 n3 | rest\nat 8s mend n1 n2 n3\nend at 25s"
+        ));
+    }
+}
+
+#[test]
+fn network_line_with_a_raft_role_draws_a_warning() {
+    let plan = Plan::from_text("t", "network leader latency 2s").unwrap();
+    assert_eq!(crate::margins::warnings(&plan).len(), 1);
+}
+
+#[test]
 fn writes_count_as_lost_if_no_node_runs() {
     let text = "nodes 3\nat 3s crash all wiped\nexpect acknowledged lost 0";
     let report = des::run(&Plan::from_text("t", text).unwrap(), Options::default());

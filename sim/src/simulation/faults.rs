@@ -155,13 +155,14 @@ impl Simulation {
         core.iter().for_each(|host| self.heal_host(*host));
         core.iter().for_each(|host| self.on_restart(*host));
         let core = self.core_of(core.into_iter());
-        self.checkers.core_goes_on.mended(self.now, core);
+        let running = self.live().len();
+        self.checkers.core_goes_on.mended(self.now, core, running);
     }
 
     /// The running hosts among these, which must make progress if they form a quorum. Nodes that
     /// are rebuilding their log do not count, unless a leader has promoted them too early: they are
     /// voters although they are not initial voters and never lost a disk.
-    fn core_of(&self, hosts: impl Iterator<Item = usize>) -> LivenessCore {
+    pub(super) fn core_of(&self, hosts: impl Iterator<Item = usize>) -> LivenessCore {
         let hosts = hosts.map(|host| &self.hosts[host]);
         let (rebuilding, ready): (Vec<_>, Vec<_>) = hosts
             .filter_map(|host| Some((host, host.view()?.raft())))

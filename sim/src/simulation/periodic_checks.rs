@@ -218,9 +218,10 @@ impl Simulation {
         let last = &mut self.checkers.placement_settles.commit;
         let commit = std::mem::replace(last, leader.raft().commit());
         let follows = |it: &View<'_>| !it.raft().is_rebuilding() && it.raft().commit() >= commit;
-        let can_settle = self.checkers.progress.core.has_quorum()
-            && !self.had_hostile_peer
-            && running.iter().all(follows);
+        // A drain or a restart after the heal ends the core of `progress`.
+        let has_quorum = self.checkers.progress.core.has_quorum()
+            || self.core_of(0..self.hosts.len()).has_quorum();
+        let can_settle = has_quorum && !self.had_hostile_peer && running.iter().all(follows);
         can_settle.then(|| placement_settles::work_left(&leader, &running))?
     }
 

@@ -853,7 +853,12 @@ impl Simulation {
             holder,
             request,
         };
-        self.step_sessions(host, sessions::Input::Ask { ticket, ask })
+        let input = sessions::Input::Ask { ticket, ask };
+        if self.hosts[host].paused {
+            self.queue_service_input(host, Input::Sessions(input));
+            return Some(());
+        }
+        self.step_sessions(host, input)
     }
 
     /// Executes the client's request, or repeats the stored reply. Each execution gets a unique
