@@ -125,6 +125,8 @@ struct Following {
     hindered_at: Option<Instant>,
     /// The last status of a primary.
     last: Option<Status>,
+    /// The last start of PostgreSQL has failed.
+    has_failed: bool,
 }
 
 /// How much of the data a node has, while it follows no primary.
@@ -458,6 +460,7 @@ impl Node {
             followed: Instant::now(),
             hindered_at: None,
             last: None,
+            has_failed: false,
         };
         loop {
             self.release_if_revoked(&mut ended).await;
@@ -488,6 +491,7 @@ impl Node {
             followed,
             hindered_at,
             last,
+            ..
         } = following;
         if !self.server.runs() {
             *followed = Instant::now();
@@ -603,6 +607,10 @@ impl Node {
         primary: Option<&Status>,
         following: &mut Following,
     ) -> Result<(), Failure> {
+        if self.server.runs() && !self.server.is_standby() {
+            log!("stops PostgreSQL, which another program has promoted");
+            self.server.stop().await;
+        }
         let has_diverged = self.server.runs() && following.followed.elapsed() > DIVERGENCE_TIMEOUT;
         if self.server.runs() && !has_diverged {
             return Ok(());
@@ -611,8 +619,11 @@ impl Node {
             // An operator may have started the old primary during a pause.
             self.server.stop_unmanaged().await?;
         }
-        let fits = self.server.has_data() && self.server.is_standby() && !has_diverged;
-        if !fits {
+        // A standby that is beyond the fork does not start once it has the new timeline's history.
+        let is_stranded = following.has_failed
+            && primary.is_some_and(|it| self.server.knows_later_timeline(it.timeline));
+        let fits = self.server.has_data() && self.server.is_standby();
+        if !fits || has_diverged || is_stranded {
             // Data of a primary stays as it is until there is another one.
             let Some(primary) = primary.filter(|it| it.is_source) else {
                 return Ok(());
@@ -628,6 +639,7 @@ impl Node {
             }
             self.change(|it| it.state = State::Creating);
             self.server.stop().await;
+            self.server.free_slot(primary.server).await;
             self.while_primary_stays(decided, self.rewind_or_copy(primary))
                 .await?;
             self.follow_primary().await?;
@@ -639,6 +651,7 @@ impl Node {
         let mut starting = std::pin::pin!(self.server.start(None));
         loop {
             if let Ok(started) = tokio::time::timeout(TICK, &mut starting).await {
+                following.has_failed = started.is_err();
                 break started?;
             }
             if let Ok(Some(_)) = self.follow_primary().await

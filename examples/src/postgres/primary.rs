@@ -803,7 +803,7 @@ impl Node {
         let server = self.server.clone();
         tokio::spawn(async move {
             // A restarted PostgreSQL has standby names from the beginning.
-            while server.runs()
+            while (server.runs() || server.accepts())
                 && let Err(error) = server.await_names().await
             {
                 log!("{error}");

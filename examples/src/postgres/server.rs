@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_tokio::NodeId;
 use rustix::fs::{Access, access};
-use rustix::process::{Pid, test_kill_process};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::{Mutex, watch};
@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use crate::Failure;
 use crate::config::Config;
 use crate::decisions::Checkpoint;
-use crate::watchdog::kill_tree;
+use crate::watchdog::{children, kill_tree};
 
 /// The user of PostgreSQL by which nodes replicate. Only certificates of nodes are let in.
 const USER: &str = "quorate";
@@ -288,11 +288,16 @@ impl Server {
     }
 
     fn has_status(&self, status: &str) -> bool {
-        let written = fs::read_to_string(self.file("postmaster.pid")).unwrap_or_default();
-        let pid = written.lines().next().and_then(|it| it.parse().ok());
-        let pid = pid.filter(|it| *it > 0).and_then(Pid::from_raw);
-        let is_so = written.lines().nth(7).map(str::trim) == Some(status);
-        is_so && pid.is_some_and(|pid| test_kill_process(pid).is_ok())
+        self.postmaster_in(status).is_some()
+    }
+
+    /// The postmaster, if it runs and has this status.
+    fn postmaster_in(&self, status: &str) -> Option<Pid> {
+        let written = fs::read_to_string(self.file("postmaster.pid")).ok()?;
+        let pid = written.lines().next()?.parse().ok().filter(|it| *it > 0);
+        let pid = Pid::from_raw(pid?)?;
+        let is_so = written.lines().nth(7)?.trim() == status;
+        (is_so && test_kill_process(pid).is_ok()).then_some(pid)
     }
 
     /// Completes a shutdown that another program has begun. After SIGTERM, PostgreSQL refuses new
@@ -426,6 +431,10 @@ impl Server {
         fs::write(&new, text)?;
         fs::rename(new, file)?;
         self.order("reload").await;
+        // No watchdog runs if an operator has started PostgreSQL during a pause.
+        if !self.runs() && self.accepts() {
+            self.ask("SELECT pg_reload_conf();").await?;
+        }
         Ok(())
     }
 
@@ -466,6 +475,7 @@ impl Server {
     pub(crate) async fn stop_quickly(&self, standbys: &BTreeSet<String>) -> bool {
         self.order("hold").await;
         let received = async {
+            self.end_logins().await?;
             let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
                        WHERE backend_type IN ('client backend', 'autovacuum worker')
                        AND pid <> pg_backend_pid();";
@@ -485,8 +495,28 @@ impl Server {
         have_all
     }
 
+    /// Ends the connections of clients that have not logged in yet. PostgreSQL does not list them,
+    /// but they could still log in and commit.
+    async fn end_logins(&self) -> Result<(), Failure> {
+        let postmaster = self.postmaster_in("ready").ok_or("PostgreSQL has ended")?;
+        // The watchdog may not have stopped it yet.
+        kill_process(postmaster, Signal::STOP)?;
+        let processes = children(postmaster)?;
+        let listed = self
+            .ask("SELECT pid FROM pg_stat_activity;")
+            .await?
+            .concat();
+        for process in processes {
+            if !listed.contains(&process.as_raw_nonzero().to_string()) {
+                let _has_ended = kill_process(process, Signal::TERM);
+            }
+        }
+        Ok(())
+    }
+
     /// Stops a PostgreSQL that another program, or an earlier run of this one, has started.
     pub(crate) async fn stop_unmanaged(&self) -> Result<(), Failure> {
+        self.remove_stale_locks()?;
         loop {
             let (mut status, mut stop) = (self.program("pg_ctl"), self.program("pg_ctl"));
             if !status.arg("status").output().await?.status.success() {
@@ -497,6 +527,23 @@ impl Server {
                 sleep(20 * POLL_INTERVAL).await;
             }
         }
+    }
+
+    /// After a reboot, the lock files may name an unrelated process, which `pg_ctl` would stop. A
+    /// postmaster works in its data directory.
+    fn remove_stale_locks(&self) -> Result<(), Failure> {
+        let lock = self.file("postmaster.pid");
+        let written = fs::read_to_string(&lock).unwrap_or_default();
+        let identity = |path: &Path| fs::metadata(path).map(|it| (it.dev(), it.ino()));
+        if let Some(pid) = written.lines().next()
+            && let Ok(directory) = identity(Path::new(&format!("/proc/{pid}/cwd")))
+            && directory != identity(&self.config.data)?
+        {
+            let socket_lock = format!(".s.PGSQL.{}.lock", self.config.listen.port());
+            remove(&self.home.join(socket_lock))?;
+            remove(&lock)?;
+        }
+        Ok(())
     }
 
     fn program(&self, name: &str) -> Command {
@@ -586,14 +633,30 @@ impl Server {
         self.has_data() && !self.is_rewound.load(Ordering::SeqCst)
     }
 
+    /// Runs a statement on another server.
+    async fn run_at(&self, server: SocketAddr, sql: &str) -> Result<String, Failure> {
+        let mut program = Command::new(self.config.programs.join("psql"));
+        program.args(["-XAtq", "-c", sql]);
+        program.arg("-d").arg(self.address_of(Some(server), "copy"));
+        timeout(QUERY_TIMEOUT, succeeded(&mut program)).await?
+    }
+
+    /// Ends the WAL sender that still holds the slot of this stopped standby. After a power failure
+    /// it may do so for a minute, and the standby would seem to need a new copy.
+    pub(crate) async fn free_slot(&self, primary: SocketAddr) {
+        let sql = format!(
+            "SELECT pg_catalog.pg_terminate_backend(active_pid)
+             FROM pg_catalog.pg_replication_slots WHERE slot_name = '{}' AND active",
+            self.node
+        );
+        if let Err(error) = self.run_at(primary, &sql).await {
+            log!("{error}");
+        }
+    }
+
     /// Whether another server accepts connections of this one. Logs each new reason why not.
     pub(crate) async fn can_reach(&self, source: SocketAddr) -> bool {
-        let mut program = Command::new(self.config.programs.join("psql"));
-        program.args(["-XAtq", "-c", "SELECT 1"]);
-        program.arg("-d").arg(self.address_of(Some(source), "copy"));
-        let asked = succeeded(&mut program);
-        let answer = timeout(QUERY_TIMEOUT, asked).await;
-        let answer = answer.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let answer = self.run_at(source, "SELECT 1").await;
         let mut last = self.connection_error.lock().await;
         let before = std::mem::replace(&mut *last, answer.err().map(|it| it.to_string()));
         if let Some(error) = last.as_ref().filter(|_| *last != before) {
@@ -653,6 +716,12 @@ impl Server {
         let files = files.map_while(Result::ok).map(|it| it.file_name());
         let timelines = files.filter_map(|it| timeline_of(it.to_str()?));
         Ok(timelines.max().unwrap_or(0))
+    }
+
+    /// Whether it has the history of a timeline up to `last` that it has not entered.
+    pub(crate) fn knows_later_timeline(&self, last: u64) -> bool {
+        let is_known = |it| self.file(&format!("pg_wal/{it:08X}.history")).exists();
+        (self.newest_timeline()).is_ok_and(|own| (own + 1..=last).any(is_known))
     }
 
     pub(crate) async fn inspect(&self) -> Result<ServerStatus, Failure> {

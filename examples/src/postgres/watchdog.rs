@@ -126,7 +126,7 @@ pub(crate) fn kill_tree(process: Pid) {
     signal(process, Signal::KILL);
 }
 
-fn children(parent: Pid) -> io::Result<Vec<Pid>> {
+pub(crate) fn children(parent: Pid) -> io::Result<Vec<Pid>> {
     let parent = parent.as_raw_nonzero().to_string();
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
