@@ -317,6 +317,8 @@ impl Scanner<'_> {
         let is_literal = self.begins_item()
             && LITERAL_WORDS.iter().any(|it| word.eq_ignore_ascii_case(it))
             && matches!(rest.trim_ascii_start().first(), Some(b',' | b')'));
+        // In `a::b::c`, each cast is two more tokens.
+        self.tokens += word[1..].split(|it| *it == b':').count() - 1;
         match is_literal {
             true => self.parameter(len),
             false => self.copy(len),

@@ -105,11 +105,11 @@ pub(super) fn of(shape: &str, dialect: SqlDialect, volatile: &BTreeSet<String>) 
 }
 
 /// Turns keywords as in `a.ceil(…)` and `table(…)` into names. The parser would read their
-/// arguments twice, at each level of nesting. It also reads all that follows MySQL's `BINARY`
-/// twice, so only the first few of those stay keywords.
-fn demote_keywords(tokens: &mut [TokenWithSpan]) {
+/// arguments twice, at each level of nesting. It may also read all that follows twice after MySQL's
+/// `BINARY`, or after `INTERVAL` without a literal. Only the first few of those stay keywords.
+fn demote_keywords(tokens: &mut [TokenWithSpan], dialect: SqlDialect) {
     const CALLED: [Keyword; 3] = [Keyword::NESTED, Keyword::OPTIONS, Keyword::TABLE];
-    const BINARY_MAX: usize = 4;
+    const COSTLY_MAX: usize = 4;
     let mut tokens: Vec<_> = tokens.iter_mut().map(|it| &mut it.token).collect();
     tokens.retain(|it| !matches!(it, Token::Whitespace(_)));
     for at in 2..tokens.len() {
@@ -119,13 +119,18 @@ fn demote_keywords(tokens: &mut [TokenWithSpan]) {
             word.keyword = Keyword::NoKeyword;
         }
     }
-    let mut seen = 0;
-    for token in tokens {
-        if let Token::Word(word) = token
-            && word.keyword == Keyword::BINARY
-        {
+    let (mut seen, mut tokens) = (0, tokens.into_iter().peekable());
+    while let Some(token) = tokens.next() {
+        let Token::Word(word) = token else { continue };
+        let is_bare_interval = word.keyword == Keyword::INTERVAL
+            && dialect != SqlDialect::MySql
+            && !matches!(
+                tokens.peek(),
+                Some(Token::SingleQuotedString(_) | Token::Number(..))
+            );
+        if word.keyword == Keyword::BINARY || is_bare_interval {
             seen += 1;
-            if seen > BINARY_MAX {
+            if seen > COSTLY_MAX {
                 word.keyword = Keyword::NoKeyword;
             }
         }
@@ -134,7 +139,7 @@ fn demote_keywords(tokens: &mut [TokenWithSpan]) {
 
 fn statements(shape: &str, dialect: SqlDialect) -> Result<Vec<Statement>, ParserError> {
     let mut tokens = Tokenizer::new(dialect.parser(), shape).tokenize_with_location()?;
-    demote_keywords(&mut tokens);
+    demote_keywords(&mut tokens, dialect);
     let mut parser = Parser::new(dialect.parser()).with_tokens_with_locations(tokens);
     let statements = parser.parse_statements()?;
     // The parser stops at the word `END`, even where that names a column.

@@ -506,6 +506,21 @@ fn long_and_deep_statements_end_within_bounds() {
 }
 
 #[test]
+fn casts_count_as_tokens() {
+    let casts = format!("select a{} glob a", "::a".repeat(5000));
+    assert!(matches!(analyse(Sqlite, &casts), Err(Unknown::TooComplex)));
+}
+
+/// As a keyword, each `interval` would nest the rest, and double the time of the parser.
+#[test]
+fn many_intervals_are_analysed() {
+    for term in ["interval not in (a)", "interval '1 day'", "a::interval"] {
+        let sql = format!("select {} from b", [term; 100].join(" + "));
+        assert_eq!(analyse(PostgreSql, &sql), Ok(tables("b", "")), "{term}");
+    }
+}
+
+#[test]
 fn random_text_neither_panics_nor_is_kept_beyond_the_bound() {
     const WORDS: &[&str] = &[
         "select",
