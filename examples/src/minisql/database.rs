@@ -459,7 +459,7 @@ impl Database {
         let sql = &statement.map(|it| it.to_string()).unwrap_or_default();
         let table = self.table_of(sql)?;
         let mut all = Vec::new();
-        let empty = Connection::open_in_memory()?;
+        let empty = table::restricted(Connection::open_in_memory()?)?;
         if let Some((table, _)) = table {
             let create = |it: &Catalog| it.tables.get(&table).map(|it| it.sql.clone());
             let create = self.catalog.read_local(create).ok().flatten();

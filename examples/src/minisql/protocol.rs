@@ -127,6 +127,7 @@ impl From<rusqlite::Error> for SqlError {
             ffi::SQLITE_CONSTRAINT_UNIQUE | ffi::SQLITE_CONSTRAINT_PRIMARYKEY => "23505",
             ffi::SQLITE_CONSTRAINT_CHECK => "23514",
             ffi::SQLITE_CONSTRAINT_NOTNULL => "23502",
+            ffi::SQLITE_NOMEM => "53200",
             ffi::SQLITE_INTERRUPT => return SqlError::new("57014", "it has run for too long"),
             _ => "42000",
         };

@@ -26,6 +26,8 @@ use crate::protocol::{
 };
 use crate::table::{run_alone, try_table};
 
+/// No further statement of a text runs once its answers, which wait in memory, have this size.
+const ANSWERS_BYTES_MAX: usize = 16 << 20;
 /// How deep a statement may nest: the parser's stack is that of a task.
 const DEPTH_MAX: usize = 30;
 /// The limit of [`chain`]. The parser reads `1+1+…` in a loop, so that [`DEPTH_MAX`] does not hold
@@ -133,8 +135,8 @@ fn chain(tokens: &[TokenWithSpan]) -> usize {
     most + unions
 }
 
-/// Turns the keywords in `a.ceil(…)` and `table(…)` into names. The parser would read their
-/// arguments twice, at each level of nesting.
+/// Turns the keywords in `a.ceil(…)` and `table(…)` into names, and `interval` unless a literal
+/// follows. The parser would read what follows them twice, at each level of nesting.
 fn demote_keywords(tokens: &mut [TokenWithSpan]) {
     let tokens = tokens.iter_mut().map(|it| &mut it.token);
     let mut tokens: Vec<_> = tokens
@@ -143,6 +145,14 @@ fn demote_keywords(tokens: &mut [TokenWithSpan]) {
     for at in 2..tokens.len() {
         if let [before, Token::Word(word), Token::LParen] = &mut tokens[at - 2..=at]
             && (**before == Token::Period || word.keyword == Keyword::TABLE)
+        {
+            word.keyword = Keyword::NoKeyword;
+        }
+    }
+    for at in 1..tokens.len() {
+        if let [Token::Word(word), next] = &mut tokens[at - 1..=at]
+            && word.keyword == Keyword::INTERVAL
+            && !matches!(next, Token::SingleQuotedString(_))
         {
             word.keyword = Keyword::NoKeyword;
         }
@@ -264,13 +274,24 @@ impl Session {
         }
         let statements = parse(sql)?;
         let are_grouped = statements.len() > 1 && !statements.iter().any(changes_tables);
-        let (mut all, mut is_implicit) = (Vec::new(), false);
+        let (mut all, mut is_implicit, mut bytes) = (Vec::new(), false, 0);
         for statement in statements {
             if are_grouped && self.transaction.is_none() {
                 (self.transaction, is_implicit) = (Some(Transaction::default()), true);
             }
             is_implicit &= !matches!(statement, Parsed::StartTransaction { .. });
-            let done = self.execute(statement, parameters.to_vec()).await;
+            let done = match bytes > ANSWERS_BYTES_MAX {
+                true => Err(SqlError::new(
+                    "54000",
+                    "the answers to this text are too long",
+                )),
+                false => self.execute(statement, parameters.to_vec()).await,
+            };
+            if let Ok(Done::Rows(answer)) = &done {
+                // A row takes the room of at least four values, however short they are.
+                let values = answer.rows.len() * answer.columns.len().max(4);
+                bytes += encode(answer).len() + values * size_of::<Value>();
+            }
             if is_implicit && done.is_err() {
                 self.transaction = None;
             }

@@ -328,10 +328,12 @@ pub(crate) fn try_table(sql: &str) -> Result<(), SqlError> {
 }
 
 /// Sets a connection up for the statements of clients.
-fn restricted(mut database: Connection) -> Result<Connection, SqlError> {
+pub(crate) fn restricted(mut database: Connection) -> Result<Connection, SqlError> {
     database.authorizer(Some(authorize))?;
     database.set_limit(Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX)?;
     database.execute_batch("PRAGMA case_sensitive_like = ON")?;
+    // For the whole process. A short query can take exponential memory to prepare.
+    database.execute_batch("PRAGMA hard_heap_limit = 536870912")?;
     Ok(database)
 }
 

@@ -143,7 +143,7 @@ impl QueryParser for Client {
         format: Option<&Format>,
     ) -> PgWireResult<Vec<FieldInfo>> {
         let (_, columns) = self.database.describe(sql).map_err(refusal)?;
-        Ok(fields(columns, format.unwrap_or(&Format::UnifiedText)))
+        fields(columns, format.unwrap_or(&Format::UnifiedText))
     }
 }
 
@@ -179,6 +179,7 @@ fn integer<T: Into<i64>>(value: T) -> Value {
 /// The values that the client has given for `$1`, `$2` and so on. Types that the client omits come
 /// from `described`.
 fn values(portal: &Portal<String>, described: &[Type]) -> PgWireResult<Vec<Value>> {
+    check_format(&portal.parameter_format, portal.parameter_len())?;
     // `Portal::parameter` would collapse two quotes into one.
     let text = |index: usize| {
         let text = portal.parameters[index].as_deref().map(str::from_utf8);
@@ -212,12 +213,24 @@ fn values(portal: &Portal<String>, described: &[Type]) -> PgWireResult<Vec<Value
     (0..portal.parameter_len()).map(value).collect()
 }
 
-fn fields(columns: Vec<(String, Option<String>)>, format: &Format) -> Vec<FieldInfo> {
+/// pgwire would panic if a client has sent too few format codes.
+fn check_format(format: &Format, values: usize) -> PgWireResult<()> {
+    match matches!(format, Format::Individual(codes) if codes.len() != values) {
+        true => Err(refusal(SqlError::new(
+            "08P01",
+            "wrong number of format codes",
+        ))),
+        false => Ok(()),
+    }
+}
+
+fn fields(columns: Vec<(String, Option<String>)>, format: &Format) -> PgWireResult<Vec<FieldInfo>> {
+    check_format(format, columns.len())?;
     let field = |(index, (name, declared)): (usize, (String, Option<String>))| {
         let kind = type_of(declared.as_deref());
         FieldInfo::new(name, None, None, kind, format.format_for(index))
     };
-    columns.into_iter().enumerate().map(field).collect()
+    Ok(columns.into_iter().enumerate().map(field).collect())
 }
 
 fn respond(done: Done, format: &Format) -> PgWireResult<Response> {
@@ -236,7 +249,7 @@ fn respond(done: Done, format: &Format) -> PgWireResult<Response> {
 }
 
 fn rows(answer: Answer, format: &Format) -> PgWireResult<QueryResponse> {
-    let fields = Arc::new(fields(answer.columns, format));
+    let fields = Arc::new(fields(answer.columns, format)?);
     let mut encoder = DataRowEncoder::new(fields.clone());
     let mut rows = Vec::with_capacity(answer.rows.len());
     for row in answer.rows {
