@@ -1,8 +1,7 @@
 //! The addresses of members, kept in a file beside the log: a restarted node finds its cluster even
 //! if none of its seeds is running.
 //!
-//! The file is a hint. It is replaced whole and never synced: if it is missing or damaged, the node
-//! loses only these addresses.
+//! The file is a hint. If it is missing or damaged, the node loses only these addresses.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -144,6 +143,8 @@ fn replace(file: &Path, text: &str) -> io::Result<()> {
     let new = file.with_extension("new");
     let mut options = private::options();
     options.write(true).create(true).truncate(true);
-    options.open(&new)?.write_all(text.as_bytes())?;
+    let mut written = options.open(&new)?;
+    written.write_all(text.as_bytes())?;
+    written.sync_all()?;
     std::fs::rename(new, file)
 }

@@ -207,8 +207,8 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
         let (file, next) = (home.join(CERTIFICATE_FILE), home.join("node.pem.new"));
         if let Some(serial) = serial {
             let copy = home.join(format!("{REPLACED}{}.pem", serial.replace(':', "")));
-            let copied = fs::copy(&file, &copy);
-            copied.map_err(|error| format!("cannot write {}: {error}", copy.display()))?;
+            let _left_by_a_crash = fs::remove_file(&copy);
+            create(&copy, read(&file)?, false)?;
         } else {
             writeln!(
                 notes,
@@ -218,7 +218,9 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
             )?;
         }
         // A crash leaves the old certificate or the new one.
-        let replaced = fs::write(&next, certificate).and_then(|()| fs::rename(&next, &file));
+        let _left_by_a_crash = fs::remove_file(&next);
+        create(&next, certificate, false)?;
+        let replaced = fs::rename(&next, &file);
         replaced.map_err(|error| format!("cannot write {}: {error}", file.display()))?;
         renewed.push(file);
     }
