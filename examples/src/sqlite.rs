@@ -46,6 +46,23 @@ fn failed(error: rusqlite::Error) -> io::Error {
     io::Error::other(error)
 }
 
+/// Removes the snapshots of a database that a crash has left, such as `n1.copy7`.
+fn remove_copies(file: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(file.parent().unwrap_or(file))? {
+        let left = entry?.path();
+        let number = left
+            .extension()
+            .and_then(|it| it.to_str()?.strip_prefix("copy"));
+        if number.is_some_and(|it| it.parse::<u64>().is_ok())
+            && left.file_stem() == file.file_stem()
+            && left != file
+        {
+            fs::remove_file(left)?;
+        }
+    }
+    Ok(())
+}
+
 impl Sqlite {
     /// Opens the file, or begins an empty one.
     pub(crate) fn open(file: &Path) -> rusqlite::Result<Sqlite> {
@@ -60,9 +77,11 @@ impl Sqlite {
              INSERT INTO quorate SELECT 0 WHERE NOT EXISTS (SELECT * FROM quorate);
              BEGIN",
         )?;
+        // SQLite keeps its journal beside the target of a symbolic link.
+        let file = database.path().map_or(file, Path::new).to_owned();
+        let _only_waste_space = remove_copies(&file);
         Ok(Sqlite {
-            // SQLite keeps its journal beside the target of a symbolic link.
-            file: database.path().map_or(file, Path::new).to_owned(),
+            file,
             database: Mutex::new(database),
             uncommitted: Vec::new(),
         })

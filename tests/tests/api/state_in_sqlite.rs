@@ -65,6 +65,17 @@ async fn names(database: &Replicated<Sqlite>) -> Vec<String> {
 }
 
 #[test]
+fn copy_that_a_crash_has_left_is_removed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let files = ["n1.copy7", "n2.copy7", "n1.copyright"].map(|it| directory.path().join(it));
+    for file in &files {
+        std::fs::write(file, "").expect("written");
+    }
+    Sqlite::open(&directory.path().join("n1.db")).expect("a database");
+    assert_eq!(files.map(|it| it.exists()), [false, true, true]);
+}
+
+#[test]
 fn oversized_row_does_not_roll_back_earlier_rows() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("n1.db");
