@@ -41,7 +41,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// node keeps trying.
     ///
     /// # Errors
-    /// [`Error::Refused`] when no seed answered within `membership.join_timeout`.
+    /// [`Error::Refused`] when no seed answered within `membership.join_timeout`. The first node
+    /// that returns after an outage of the whole cluster may get this; it need not exit.
     /// [`Error::PeersRefused`], with the reasons, when seeds answered but every connection was
     /// refused. The only voter ignores seeds with a log from before its recovery.
     pub async fn join_cluster(&self, mut seeds: Vec<SocketAddr>) -> Result<(), Error> {

@@ -155,7 +155,8 @@ impl<S: Runtime> Sessions<S> {
     /// before each round. A node that [drains](ClusterNetworkManager::drain) does this
     /// automatically. Without a drain, this node stays the backup of the sessions, and begins to
     /// get them back after 10 s. So use `drain`, unless only this node stops and it does so
-    /// immediately.
+    /// immediately. Two nodes that call this together can pass their sessions back and forth
+    /// forever.
     ///
     /// A bucket of sessions moves when its backup has them all, which
     /// [`Status::copied_in`](sessions::Status::copied_in) estimates. Requests are served meanwhile.

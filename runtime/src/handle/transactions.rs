@@ -77,7 +77,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 let why = Abort::Gone { node };
                 return Ok(TransactionOutcome::Aborted { why });
             };
-            // The member list may name a later boot of this node, which does not run.
+            // The member list may name a later boot of this node, which would never answer.
             let peer = if node == me.node { me } else { member.peer() };
             let operation = Payload::copy_from(operation.as_ref());
             let (sum, max) = (bytes.entry(peer).or_default(), OPERATIONS_BYTES_MAX);
