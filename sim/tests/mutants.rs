@@ -189,7 +189,7 @@ fn slow_clock_or_timer_of_another_node_hides_no_bug() {
 #[test]
 fn default_end_with_slow_elections_hides_no_bug() {
     let text = "config raft.heartbeat_interval 1s\nconfig voter_management.target 0\n\
-                at 15s disk n3 error\nheal at 20s";
+                at 12s transfer leadership to n1\nat 15s disk n3 error\nheal at 20s";
     assert_caught("commit-waits-for-all", "progress", text);
 }
 
@@ -215,8 +215,8 @@ fn renewed_lease_on_an_exclusive_role_that_has_moved_is_caught() {
 fn control_state_that_differs_after_a_restart_from_a_snapshot_is_caught() {
     let text = "
         nodes 3
-        config raft.snapshot_bytes 1000
-        at 5s crash n3, restart after 1s
+        config raft.snapshot_bytes 2000
+        at 5s crash n2 n3, restart after 1s
         end at 10s
     ";
     assert_caught("snapshot-forgets-clients", "applied_agree", text);
