@@ -129,5 +129,9 @@ pub(super) fn fixed_cost(weights: Weights, distance: Distance) -> i32 {
 
 /// By how much costs differ when one is larger by a factor, given as 256 times its logarithm.
 pub(super) fn factor(weights: Weights, log: i32) -> i32 {
-    log * i32::from(weights.connections.max(weights.latency).max(1))
+    let unit = match weights.connections.max(weights.latency) {
+        0 => weights.resources.max(weights.locality),
+        unit => unit,
+    };
+    log * i32::from(unit.max(1))
 }

@@ -238,9 +238,10 @@ impl<H> Routes<H> {
         // The capacity at which a request counts as one. Smaller counts are rounded down, which
         // least connections cannot afford. Larger ones would outweigh the latency.
         let capacities = snapshot.targets().iter().map(|it| it.offer.capacity);
+        let largest = capacities.max().unwrap_or(CAPACITY_DEFAULT).max(1);
         let unit = match strategy == Strategy::LeastConnections {
-            true => capacities.fold(CAPACITY_DEFAULT, u16::max),
-            false => CAPACITY_DEFAULT,
+            true => largest,
+            false => largest.min(CAPACITY_DEFAULT),
         };
         let mut known = self.peers().zip(&self.nodes).peekable();
         let nodes = snapshot.targets().iter().map(|target| {
@@ -643,7 +644,8 @@ impl<H> Routes<H> {
         let by_connections = i32::from(self.weights.connections);
         let a = a.fast_path_cost(by_connections)?;
         let b = b.fast_path_cost(by_connections)?;
-        Some(match a - b > self.margin {
+        let swaps = a - b > self.margin && !self.keeps_turn(first, rival);
+        Some(match swaps {
             true => [rival, first],
             false => [first, rival],
         })
@@ -854,11 +856,23 @@ impl<H> Routes<H> {
             let least = turns.rotation(turn).min_by_key(|index| rank(*index));
             return [least.unwrap_or(first), first];
         }
-        if rank(first) - rank(rival) > self.margin.into() {
+        let margin = match self.keeps_turn(first, rival) {
+            true => i32::MAX,
+            false => self.margin,
+        };
+        if rank(first) - rank(rival) > margin.into() {
             [rival, first]
         } else {
             [first, rival]
         }
+    }
+
+    /// Whether no cost can give the turn to the rival. Under `LocalityAware`, the capacities alone
+    /// decide how much leaves the zone.
+    #[inline]
+    fn keeps_turn(&self, first: usize, rival: usize) -> bool {
+        self.strategy == Strategy::LocalityAware
+            && self.nodes[first].distance != self.nodes[rival].distance
     }
 
     /// What a request costs at a node.

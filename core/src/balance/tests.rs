@@ -942,6 +942,51 @@ fn zone_keeps_what_its_capacity_allows_and_spills_the_rest() {
 }
 
 #[test]
+fn request_in_flight_does_not_send_the_next_ones_out_of_the_zone() {
+    let viewpoint = Viewpoint {
+        zone: zone("a"),
+        datacenters: Vec::new(),
+    };
+    let mut table = Table::seen_from(viewpoint, 0);
+    table.learn((1..=3).map(|node| alive(peer(node), zone(["a", "b", "c"][node as usize - 1]))));
+    table.learn([offered(3, [Change::Capacity(110)])]);
+    table.use_strategy(Strategy::LocalityAware);
+    let idle = table.shares(&ANY(), 400, 3);
+    let _held = table.begin_at(1);
+    assert_eq!(table.shares(&ANY(), 400, 3), idle);
+}
+
+#[test]
+fn one_request_in_flight_moves_no_affinity_key_whatever_the_scale_of_the_capacities() {
+    for strategy in [Strategy::LeastConnections, Strategy::default()] {
+        for capacity in [1, 8, 100, 5000] {
+            let mut table = Table::of(2);
+            table.learn([1, 2].map(|node| offered(node, [Change::Capacity(capacity)])));
+            table.use_strategy(strategy);
+            let _held = table.begin_at(1);
+            let pick = table.routes.pick_sticky(&ANY(), NOW, 0, peer(1));
+            assert!(pick.is_some(), "{strategy} {capacity}");
+        }
+    }
+}
+
+#[test]
+fn scale_of_the_weights_does_not_matter_if_only_resources_count() {
+    for resources in [1, 100] {
+        let mut table = Table::of(2);
+        table.use_strategy(Strategy::Adaptive(Weights {
+            connections: 0,
+            latency: 0,
+            resources,
+            locality: 0,
+        }));
+        let (pending, busy) = (0, Permille::new(100));
+        table.done(1, Duration::ZERO, Some(Report { pending, busy }));
+        assert_eq!(table.shares(&ANY(), 10, 2), [5, 5], "{resources}");
+    }
+}
+
+#[test]
 fn other_zone_comes_before_another_data_centre_when_the_own_zone_is_avoided() {
     let reasons: [fn(&mut Table) -> Option<NodeId>; 4] = [
         |_| Some(NodeId(1)),
