@@ -283,8 +283,11 @@ fn problems_of_members(members: &[Member]) -> impl Iterator<Item = String> {
 /// elsewhere.
 fn problem_of_link(link: &LinkHealth) -> Option<String> {
     let (node, delays) = (link.node, link.delays);
+    // The usual latency of a long link is not the cause. The quality says about how long that is.
+    let usual =
+        (delays.latency + delays.jitter + delays.transfer + delays.loss) / 1000 * link.quality;
     let parts = [
-        (delays.latency, "latency"),
+        (delays.latency.saturating_sub(usual), "latency"),
         (delays.jitter, "jitter"),
         (delays.transfer, "low bandwidth"),
         (delays.loss, "lost packets"),
