@@ -135,6 +135,13 @@ impl<H> Entry<H> {
         })
     }
 
+    /// The cost of a request at the node, if that request weighs as much as one at `other`.
+    pub(super) fn cost_with_one_of(&self, other: &Load, by_connections: i32) -> i32 {
+        let one = (other.request_weight.load(Relaxed) >> 8).max(1);
+        let log = log2(self.connections() as u128 + u128::from(one));
+        self.load().cost.load(Relaxed) + by_connections * log
+    }
+
     /// Counts a request from now on.
     #[inline]
     pub(super) fn begin(&self, now: Time) -> InFlight<H> {

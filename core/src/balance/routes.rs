@@ -603,7 +603,7 @@ impl<H> Routes<H> {
     }
 
     /// Like [`pick`](Self::pick), for a request that the `tried` nodes have failed to serve. If its
-    /// table or key `is_hot`, all nodes that have the table are candidates, including the owner.
+    /// table or key `is_hot`, the owner is a candidate too, unless it alone is the nearest.
     ///
     /// # Errors
     /// [`NoTarget`] says why there is none.
@@ -644,7 +644,7 @@ impl<H> Routes<H> {
         let by_connections = i32::from(self.weights.connections);
         let a = a.fast_path_cost(by_connections)?;
         let b = b.fast_path_cost(by_connections)?;
-        let swaps = a - b > self.margin && !self.keeps_turn(first, rival);
+        let swaps = a - b > self.margin && a - b > self.margin_between(first, rival);
         Some(match swaps {
             true => [rival, first],
             false => [first, rival],
@@ -682,13 +682,18 @@ impl<H> Routes<H> {
                 return self.pick_owner(owner, reads, context);
             };
             if preferred.is_none() || table.owner != Owner::Nobody {
-                (preferred, all) = ((!is_hot).then_some(&table.replicas), &table.all);
+                // An owner that is alone in its data centre would get all reads of a hot table.
+                let spreads = is_hot && table.all.first().is_some_and(|it| it.indices().len() > 1);
+                (preferred, all) = ((!spreads).then_some(&table.replicas), &table.all);
             }
         }
         let others = if reads.len() > 1 { reads } else { &[] };
-        // The owner reads if the replicas lack a table or fail, but not because they are busy.
+        // The owner reads if the replicas lack a table or fail. If they are busy, only a hot table.
         let is_failing = |it: &Drawn| self.verdict(it[0], &context) > Verdict::Warming;
-        let replica = preferred.map_or(Ok(None), |it| self.choose(it, others, &context))?;
+        let replica = match preferred.map_or(Ok(None), |it| self.choose(it, others, &context)) {
+            Err(_) if is_hot => None,
+            replica => replica?,
+        };
         let drawn = match replica {
             Some(replica) if !is_failing(&replica) => Some(replica),
             Some(_) | None => self.choose(all, others, &context)?,
@@ -750,9 +755,15 @@ impl<H> Routes<H> {
         // An equal node must not look cheaper just because it has been idle.
         let own = self.nodes[index].entry.load().latency();
         let decay = self.nodes[rival].entry.load().decay(now, own);
+        // One request counts for much at a small node, so both costs include one of that size.
+        let (by_connections, load) = (
+            self.weights.connections.into(),
+            self.nodes[index].entry.load(),
+        );
+        let cost = |it: usize| self.nodes[it].entry.cost_with_one_of(load, by_connections);
         let moves = verdict == rival_verdict
             && !self.nodes[index].entry.load().is_briefly_silent()
-            && self.cost(index) - self.cost(rival) - decay > factor(self.weights, MOVING_MARGIN);
+            && cost(index) - cost(rival) - decay > factor(self.weights, MOVING_MARGIN);
         (is_fit && !moves && !returns).then(|| self.picked([index; 2], None, context))
     }
 
@@ -793,7 +804,7 @@ impl<H> Routes<H> {
                     0 => context.turn,
                     _ => scramble(context.turn ^ nth << 60),
                 };
-                let drawn = self.draw(turns, turn, context);
+                let drawn = self.draw(turns, turn, others, context);
                 if !self.has_all(drawn[0], others) {
                     continue;
                 }
@@ -847,32 +858,41 @@ impl<H> Routes<H> {
 
     /// The node whose turn it is and a random rival; the rival first if it is cheaper by more than
     /// the margin.
-    fn draw(&self, turns: &Schedule, turn: u64, context: &PickContext) -> Drawn {
-        // A verdict outweighs every cost.
-        let rank =
-            |index| ((self.verdict(index, context) as i64) << 32) + i64::from(self.cost(index));
+    fn draw(&self, turns: &Schedule, turn: u64, tables: &[String], context: &PickContext) -> Drawn {
+        // A missing table outweighs every verdict, and a verdict outweighs every cost.
+        let rank = |index| {
+            let lacks = i64::from(!self.has_all(index, tables)) << 40;
+            lacks + ((self.verdict(index, context) as i64) << 32) + i64::from(self.cost(index))
+        };
         let [first, rival] = turns.draw(turn);
         if self.compares_all(turns) {
-            let least = turns.rotation(turn).min_by_key(|index| rank(*index));
+            // A node in its slow start has few requests, but takes no turns from older nodes.
+            let warm_at = self.nodes[first].warm_at.max(context.now);
+            let warm = turns
+                .rotation(turn)
+                .filter(|it| self.nodes[*it].warm_at <= warm_at);
+            let least = warm.min_by_key(|index| rank(*index));
             return [least.unwrap_or(first), first];
         }
-        let margin = match self.keeps_turn(first, rival) {
-            true => i32::MAX,
-            false => self.margin,
-        };
-        if rank(first) - rank(rival) > margin.into() {
+        if rank(first) - rank(rival) > self.margin_between(first, rival).into() {
             [rival, first]
         } else {
             [first, rival]
         }
     }
 
-    /// Whether no cost can give the turn to the rival. Under `LocalityAware`, the capacities alone
-    /// decide how much leaves the zone.
+    /// By how much the rival must be cheaper to get the turn. Under `LocalityAware` the capacities
+    /// decide how much leaves the zone, but a far node that hangs loses its turns.
     #[inline]
-    fn keeps_turn(&self, first: usize, rival: usize) -> bool {
-        self.strategy == Strategy::LocalityAware
-            && self.nodes[first].distance != self.nodes[rival].distance
+    fn margin_between(&self, first: usize, rival: usize) -> i32 {
+        if self.strategy != Strategy::LocalityAware {
+            return self.margin;
+        }
+        match self.nodes[rival].distance.cmp(&self.nodes[first].distance) {
+            core::cmp::Ordering::Less => factor(self.weights, MOVING_MARGIN),
+            core::cmp::Ordering::Equal => self.margin,
+            core::cmp::Ordering::Greater => i32::MAX,
+        }
     }
 
     /// What a request costs at a node.

@@ -7,6 +7,8 @@
 use alloc::vec::Vec;
 use core::iter::successors;
 
+use crate::fingerprint::scramble;
+
 /// The limit on the turns in a schedule, overall or per node. Shares are rounded to fit it.
 const TURNS_MAX: u64 = 2048;
 const TURNS_PER_NODE: u64 = 16;
@@ -20,6 +22,8 @@ pub(super) struct Schedule {
     /// Each node once.
     indices: Vec<u32>,
     order: Vec<u32>,
+    /// The node with the most turns and `order` without it, if it has a quarter of unequal turns.
+    heaviest: Option<(u32, Vec<u32>)>,
     /// 2^64 / `order.len()`, rounded up: a remainder by two multiplications (Lemire et al. 2019).
     reciprocal: u64,
 }
@@ -41,7 +45,12 @@ impl Schedule {
             let share = |weight: &u64| ((weight * turns + sum / 2) / sum).max(1);
             spread(&indices, weights.iter().map(share))
         };
+        let heaviest = weights.iter().zip(&indices).max();
+        let heaviest =
+            heaviest.filter(|(most, _)| order.len() > indices.len() && 4 * **most >= sum);
+        let without = |node: u32| order.iter().copied().filter(|it| *it != node).collect();
         Schedule {
+            heaviest: heaviest.map(|(_, node)| (*node, without(*node))),
             indices,
             reciprocal: (u64::MAX / (order.len() as u64).max(1)).wrapping_add(1),
             order,
@@ -74,12 +83,18 @@ impl Schedule {
         [first, other]
     }
 
-    /// Another rival for a node with many turns that has drawn itself.
+    /// Another rival for a node with many turns that has drawn itself. If that happens often, it
+    /// is chosen by weight, or a small node would get many turns of a large one that is avoided.
     #[cold]
     fn other(&self, than: usize, random: u64) -> usize {
-        let count = self.indices.len();
-        let start = usize::try_from(high(random, count as u64)).unwrap_or(0);
-        let mut indices = self.indices.iter().cycle().skip(start).take(count);
+        // `random` itself has led to this node's place in the order, so it is mixed again.
+        let (all, random) = match &self.heaviest {
+            Some((node, rest)) if *node as usize == than => (rest, scramble(random)),
+            Some(_) => (&self.order, scramble(random)),
+            None => (&self.indices, random),
+        };
+        let start = usize::try_from(high(random, all.len() as u64)).unwrap_or(0);
+        let mut indices = all[start..].iter().chain(&all[..start]);
         let other = indices.find(|index| **index as usize != than);
         other.map_or(than, |index| *index as usize)
     }

@@ -957,17 +957,86 @@ fn request_in_flight_does_not_send_the_next_ones_out_of_the_zone() {
 }
 
 #[test]
-fn one_request_in_flight_moves_no_affinity_key_whatever_the_scale_of_the_capacities() {
+fn node_that_hangs_in_another_zone_loses_its_turns() {
+    let viewpoint = Viewpoint {
+        zone: zone("a"),
+        datacenters: Vec::new(),
+    };
+    let mut table = Table::seen_from(viewpoint, 0);
+    table.learn((1..=4).map(|node| alive(peer(node), zone(if node < 3 { "a" } else { "b" }))));
+    table.learn([3, 4].map(|node| offered(node, [Change::Capacity(110)])));
+    table.use_strategy(Strategy::LocalityAware);
+    assert!(table.shares(&ANY(), 2000, 4)[2] > 0);
+    let _held = [3; 20].map(|node| table.begin_at(node));
+    assert_eq!(table.shares(&ANY(), 2000, 4)[2], 0);
+}
+
+#[test]
+fn one_request_in_flight_moves_no_affinity_key_whatever_the_capacities() {
     for strategy in [Strategy::LeastConnections, Strategy::default()] {
-        for capacity in [1, 8, 100, 5000] {
+        for (own, other) in [(1, 1), (8, 8), (8, 100), (100, 5000)] {
             let mut table = Table::of(2);
-            table.learn([1, 2].map(|node| offered(node, [Change::Capacity(capacity)])));
+            table.learn([(1, own), (2, other)].map(|(it, of)| offered(it, [Change::Capacity(of)])));
             table.use_strategy(strategy);
             let _held = table.begin_at(1);
             let pick = table.routes.pick_sticky(&ANY(), NOW, 0, peer(1));
-            assert!(pick.is_some(), "{strategy} {capacity}");
+            assert!(pick.is_some(), "{strategy} {own} {other}");
         }
     }
+}
+
+#[test]
+fn turns_of_a_large_suspect_go_to_the_others_by_their_capacities() {
+    let mut table = Table::of(3);
+    table.use_strategy(Strategy::WeightedRoundRobin);
+    table.learn([(1, 1000), (3, 1)].map(|(it, of)| offered(it, [Change::Capacity(of)])));
+    table.learn([suspicion(peer(1), true)]);
+    let shares = table.shares(&ANY(), 10_000, 3);
+    assert!(shares[2] < 500, "{shares:?}");
+}
+
+#[test]
+fn hot_table_does_not_move_to_an_owner_that_is_alone_in_its_data_centre() {
+    let viewpoint = Viewpoint {
+        zone: None,
+        datacenters: zone("fra").into_iter().collect(),
+    };
+    let mut table = Table::seen_from(viewpoint, 3);
+    let offer = |(node, at)| offered_from(node, zone(at), [has(Some("primary"), &["orders"])]);
+    table.learn([(1, "fra"), (2, "ams"), (3, "ams")].map(offer));
+    table.learn([granted("primary", 1, 9)]);
+    let read = Request::read("orders");
+    for turn in 0..30 {
+        let pick = table.routes.pick_excluding(&read, NOW, turn, None, true);
+        assert_ne!(pick.unwrap().target().peer, peer(1));
+    }
+}
+
+#[test]
+fn least_connections_gives_a_new_node_only_a_part_of_its_share() {
+    let mut table = Table::of(9);
+    table.use_strategy(Strategy::LeastConnections);
+    table.now = table.now + Duration::from_secs(60);
+    table.learn([alive(peer(10), None)]);
+    table.now = table.now + Duration::from_secs(15);
+    let begin = |turn| table.begin_at(table.picked(&ANY(), turn).unwrap());
+    let _held: Vec<_> = (0..1000).map(begin).collect();
+    let share = table.in_flight().last().unwrap();
+    assert!((30..75).contains(&share), "{share}");
+}
+
+#[test]
+fn least_connections_compares_the_nodes_that_have_all_tables_of_a_join() {
+    let mut table = Table::of(3);
+    table.use_strategy(Strategy::LeastConnections);
+    table.learn([offered(1, [has(None, &["a"])])]);
+    table.learn([2, 3].map(|node| offered(node, [has(None, &["a", "b"])])));
+    let _held = [2, 2, 2, 3].map(|node| table.begin_at(node));
+    let join = Request {
+        reads: ["b", "a"].map(String::from).into(),
+        ..ANY()
+    };
+    assert_eq!(table.shares(&join, 30, 3), [0, 0, 30]);
 }
 
 #[test]
