@@ -24,8 +24,8 @@
 //! the latest check with samples found new losses, or if three checks have found some.
 //!
 //! Invariants: I1 the state changes by at most one level a check, except that a member which is
-//! dead or unreachable is bad at once. I2 a round trip that spans a pause of this node is ignored:
-//! neither a paused process nor a clock jump degrades a link.
+//! dead or unreachable is bad at once. I2 a slow round trip that spans a pause of this node is
+//! ignored: neither a paused process nor a clock jump degrades a link.
 
 use alloc::vec::Vec;
 use core::cmp::Ordering;
@@ -198,8 +198,8 @@ pub(super) struct LinkMonitor {
     changes: u64,
     /// How late this node handles its timers, smoothed, in microseconds.
     lateness_us: u64,
-    /// The longest recent pause of this node: when it ended, and how long it was.
-    pause: (Time, Duration),
+    /// The longest recent pause of this node, and a shorter one: when each ended, and its length.
+    pauses: [(Time, Duration); 2],
 }
 
 /// What a check of the links has found.
@@ -310,8 +310,9 @@ impl LinkMonitor {
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         // The cap keeps a single pause from masking later delays of the links.
         self.lateness_us = (self.lateness_us * 15 + late_us.min(2 * SLACK_US)) / 16;
-        if late >= self.pause.1 || now.since(self.pause.0) > MEASURED_FOR * 2 {
-            self.pause = (now, late);
+        let yields = |(at, pause): (Time, _)| late >= pause || now.since(at) > MEASURED_FOR * 2;
+        if let Some(place) = self.pauses.iter_mut().find(|it| yields(**it)) {
+            *place = (now, late);
         }
     }
 
@@ -323,14 +324,16 @@ impl LinkMonitor {
     /// Records a round trip that ended at most `age` ago. One through a relay says nothing of the
     /// link, and is ignored.
     fn on_sample(&mut self, now: Time, node: NodeId, took: Duration, age: Duration) {
-        let (paused_at, pause) = self.pause;
-        let was_paused = pause * 2 >= took && now.since(paused_at) <= took + age;
+        let explains =
+            |(at, pause): (Time, Duration)| pause * 2 >= took && now.since(at) <= took + age;
+        let was_paused = self.pauses.into_iter().any(explains);
         if let Some(link) = self.links.get_mut(&node).filter(|link| link.is_connected) {
             (link.probed_at, link.measured_at) = (None, now);
             // A ping that waited for the connection measures the outage. As jitter it would count
             // for minutes on a link with few round trips.
             let has_waited = link.reconnected_at.is_some_and(|at| took > now.since(at));
-            if !was_paused && !has_waited {
+            // Timers are always a little late. Dropping fast samples would inflate the loss.
+            if !(has_waited || was_paused && link.window.is_outlier(took)) {
                 link.window.add(took);
             }
         }
@@ -361,7 +364,9 @@ impl LinkMonitor {
         let mut findings = Findings::default();
         let mut silent = Vec::new();
         for (node, link) in self.links.iter_mut() {
-            let is_overdue = |since: &mut Time| now.since(*since) >= interval / 2;
+            let late_us = u64::from(link.window.smoothed().0) + u64::from(RETRANSMISSION_US);
+            let wait = Duration::from_micros(late_us).max(interval / 2);
+            let is_overdue = |since: &mut Time| now.since(*since) >= wait;
             if let Some(since) = link.probed_at.take_if(is_overdue).filter(|_| !was_late) {
                 link.window.add_missing(now.since(since));
             }
@@ -374,7 +379,8 @@ impl LinkMonitor {
             if link.check() {
                 findings.changed.push(link.health(node));
             }
-            if link.is_connected && now.since(link.measured_at) >= interval / 2 {
+            let may_probe = link.is_connected && link.probed_at.is_none();
+            if may_probe && now.since(link.measured_at) >= interval / 2 {
                 silent.push((link.measured_at, node, link.may_be_poor()));
             }
         }
@@ -747,6 +753,41 @@ mod tests {
         // Too few for a longer path.
         (0..7).for_each(|_| drop(scenario.check(&[millis(300)])));
         assert!(scenario.link().loss.permille > 0, "later ones count again");
+    }
+
+    #[test]
+    fn shorter_pause_after_a_long_one_is_ignored_too() {
+        let mut scenario = Scenario::new();
+        scenario.check(&[millis(100); 10]);
+        scenario.monitor.on_late(scenario.now, millis(2_000));
+        scenario.now = scenario.now + millis(5_000);
+        scenario.monitor.on_late(scenario.now, millis(1_000));
+        scenario.check(&[millis(1_050)]);
+        assert_eq!(scenario.link().loss.permille, 0);
+    }
+
+    #[test]
+    fn late_timer_drops_no_fast_round_trips() {
+        let mut scenario = Scenario::new();
+        scenario.monitor.on_late(scenario.now, millis(1));
+        scenario.check(&[Duration::from_micros(200); 4]);
+        assert_eq!(scenario.link().latency.samples, 4);
+    }
+
+    #[test]
+    fn probe_is_not_lost_because_it_takes_longer_than_the_interval() {
+        let mut scenario = Scenario::new();
+        let mut answers = Vec::new();
+        for now in (0..30_000).step_by(20) {
+            let (monitor, time) = (&mut scenario.monitor, Time::from_millis(now));
+            if answers.contains(&now) {
+                monitor.on_round_trip(time, PEER, millis(160));
+            }
+            if now % 100 == 0 && monitor.check(time, millis(100), 1).probe == [PEER] {
+                answers.push(now + 160);
+            }
+        }
+        assert_eq!(scenario.link().loss.permille, 0);
     }
 
     #[test]

@@ -29,7 +29,7 @@ const OUTLIER_US: u32 = 5_000;
 /// An outlier counts only if it follows another one within this many round trips.
 const OUTLIER_SPAN: u8 = 25;
 /// A single stall can span two check intervals, so losses in three count as recurring.
-const RECURRING: u32 = 3;
+const RECURRING: usize = 3;
 /// z² of a 95 % confidence interval, in ten thousandths; and z.
 const Z_SQUARED: u64 = 38_416;
 const Z: u64 = 19_600;
@@ -58,11 +58,20 @@ pub struct Loss {
     pub high: u32,
 }
 
+/// One round trip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Sample {
+    took: u32,
+    is_lost: bool,
+    /// Nothing was lost before it in its check interval.
+    is_first: bool,
+}
+
 /// The last round trips to one peer, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Window {
-    /// The round trips, oldest first, and whether each counts as lost.
-    ring: VecDeque<(u32, bool)>,
+    /// The round trips, oldest first.
+    ring: VecDeque<Sample>,
     lost: u32,
     /// The smoothed round trip and its mean deviation, in microseconds.
     smoothed: u32,
@@ -75,8 +84,8 @@ pub(super) struct Window {
     is_lossy: Option<bool>,
     /// The same for the last check interval that had samples.
     was_lossy: bool,
-    /// The number of intervals with a loss. It is capped at `lost`, so that old ones expire.
-    lossy_intervals: u32,
+    /// The number of intervals with a loss in the window.
+    lossy_intervals: usize,
 }
 
 impl Window {
@@ -84,7 +93,7 @@ impl Window {
     pub(super) fn add(&mut self, took: Duration) {
         let took = micros(took);
         let is_late = self.has_answer() && self.exceeds_usual(took, RETRANSMISSION_US);
-        let previous = self.ring.back().map_or(took, |(previous, _)| *previous);
+        let previous = self.ring.back().map_or(took, |it| it.took);
         self.push(took, is_late);
         self.late_run = if is_late { self.late_run + 1 } else { 0 };
         if is_late && self.late_run < LATE_RUN {
@@ -93,7 +102,7 @@ impl Window {
         }
         if is_late {
             // The path has become longer, so this run was not lost after all.
-            for (_, is_lost) in self.ring.iter_mut().rev().take(LATE_RUN as usize) {
+            for Sample { is_lost, .. } in self.ring.iter_mut().rev().take(LATE_RUN as usize) {
                 self.lost -= u32::from(core::mem::take(is_lost));
             }
         }
@@ -127,11 +136,16 @@ impl Window {
 
     fn push(&mut self, took: u32, is_lost: bool) {
         if self.ring.len() == WINDOW
-            && let Some((_, was_lost)) = self.ring.pop_front()
+            && let Some(oldest) = self.ring.pop_front()
         {
-            self.lost -= u32::from(was_lost);
+            self.lost -= u32::from(oldest.is_lost);
         }
-        self.ring.push_back((took, is_lost));
+        let is_first = self.is_lossy != Some(true);
+        self.ring.push_back(Sample {
+            took,
+            is_lost,
+            is_first,
+        });
         self.lost += u32::from(is_lost);
         *self.is_lossy.get_or_insert(false) |= is_lost;
     }
@@ -140,13 +154,23 @@ impl Window {
     pub(super) fn end_interval(&mut self) {
         if let Some(is_lossy) = self.is_lossy.take() {
             self.was_lossy = is_lossy;
-            self.lossy_intervals = self.lost.min(self.lossy_intervals + u32::from(is_lossy));
+            let lost = self
+                .ring
+                .iter()
+                .filter(|it| it.is_lost)
+                .take(self.lost as usize);
+            self.lossy_intervals = lost.filter(|it| it.is_first).count();
         }
     }
 
     /// Whether a round trip exceeds the smoothed one by both `margin` and four deviations.
     fn exceeds_usual(&self, took: u32, margin: u32) -> bool {
         took.saturating_sub(self.smoothed) > self.deviation.saturating_mul(4).max(margin)
+    }
+
+    /// Whether a round trip is clearly longer than usual.
+    pub(super) fn is_outlier(&self, took: Duration) -> bool {
+        self.exceeds_usual(micros(took), OUTLIER_US)
     }
 
     /// Whether the last round trip that was not lost was an outlier.
@@ -170,7 +194,7 @@ impl Window {
 
     pub(super) fn latency(&self) -> Latency {
         let (mut sum, mut longest, mut second) = (0, 0, 0);
-        for &(took, _) in &self.ring {
+        for &Sample { took, .. } in &self.ring {
             sum += u64::from(took);
             (longest, second) = (longest.max(took), second.max(longest.min(took)));
         }
@@ -279,6 +303,13 @@ mod tests {
             assert!(interval(&[300]) > 0);
             assert!(interval(&[]) > 0);
         }
+        // Two stalls of two intervals each. When the first has left the window, the loss is over.
+        for well in [90, 20] {
+            interval(&[300; 2]);
+            interval(&[300; 2]);
+            interval(&[1; 90][..well]);
+        }
+        assert_eq!(interval(&[1]), 0);
     }
 
     #[test]
