@@ -10,6 +10,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_core::control::RoleState;
 use quorate_core::health::{LinkHealth, LinkState, PartitionStatus, Unreachable};
 use quorate_core::id::{NodeId, Peer, RoleName};
 use quorate_core::membership::{Member, State};
@@ -101,6 +102,7 @@ impl HealthCheckResult {
         problems.extend(problem_of_boot(status.me, members));
         problems.extend(problems_of_voters(status, quorum, members));
         problems.extend(problem_of_roles(view));
+        problems.extend(problem_of_holders(view));
         problems.extend(problem_of_pause(view));
         problems.extend(view.crowded_zone.as_ref().map(|zone| {
             format!(
@@ -225,7 +227,7 @@ fn problems_of_voters(status: &Status, quorum: &Quorum, members: &[Member]) -> V
     if !quorum.has_leader && quorum.shortfalls.is_empty() {
         problems.push(format!(
             "no leader is known, though a majority of the voters {voters} is alive: an election \
-             takes less than a second; if this lasts, check whether they reach each other, and \
+             takes a few seconds at most; if this lasts, check whether they reach each other, and \
              whether the status of one of them reports a lost log"
         ));
     }
@@ -259,6 +261,18 @@ fn problem_of_roles(view: &PublishedView) -> Option<String> {
         "every live voter drains or is a witness, so none can take a role: end a drain, or add a \
          voter with data"
             .to_owned()
+    })
+}
+
+/// Outside a pause, such a role soon gets another holder.
+fn problem_of_holders(view: &PublishedView) -> Option<String> {
+    let is_gone = |state: &RoleState| state.holder.is_some_and(|it| !view.is_live(it));
+    let roles = view
+        .roles
+        .iter()
+        .filter(|(_, it)| view.pause.is_some() && is_gone(it));
+    list(roles.map(|(name, _)| name)).map(|roles| {
+        format!("the holder of {roles} is gone, and gets no successor until the pause ends")
     })
 }
 
@@ -359,6 +373,24 @@ mod tests {
         for (voters, pause, count) in [(2, Some(7), 1), (2, None, 0), (3, Some(7), 0)] {
             let mut view = view(&[1, 2, 3][..voters], &[State::Alive; 3], &[]);
             view.pause = pause.map(quorate_core::id::LogIndex);
+            assert_eq!(
+                HealthCheckResult::of(&view, None, &[]).problems.len(),
+                count
+            );
+        }
+    }
+
+    #[test]
+    fn role_of_a_restarted_node_is_a_problem_during_a_pause() {
+        let mut view = view(&[1, 2, 3], &[State::Alive; 3], &[]);
+        view.pause = Some(quorate_core::id::LogIndex(7));
+        let me = view.status.me;
+        for (boot, count) in [(me.boot, 0), (0, 1)] {
+            let state = RoleState {
+                holder: Some(Peer { boot, ..me }),
+                ..RoleState::default()
+            };
+            view.roles = std::sync::Arc::new([(RoleName::new("a").expect("a name"), state)].into());
             assert_eq!(
                 HealthCheckResult::of(&view, None, &[]).problems.len(),
                 count

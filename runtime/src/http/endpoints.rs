@@ -106,7 +106,9 @@ impl<S: Runtime> Endpoints<S> {
         let (now, view) = (self.context.runtime.now(), self.context.published.view());
         let view = view.as_deref();
         if let Some(check) = check(now, view, &self.host(view), &request.path, &request.query) {
-            self.context.checks.count(check.is_ok());
+            // A healthy follower fails `/health/leader`, so such paths find no problem.
+            let is_about_health = matches!(&*request.path, "/livez" | "/readyz" | "/health/quorum");
+            self.context.checks.count(check.is_ok() || !is_about_health);
             return self.respond_to_check(now, view, request, &check);
         }
         match request.path.as_str() {
@@ -532,6 +534,9 @@ fn holds(now: Time, view: &PublishedView, host: &Host, role: &str) -> Check {
     let may_act = view.role_lease_end.is_some_and(|end| now < end);
     let must_stop = view.must_release(name) || host.given_up.contains(name);
     match state.holder {
+        Some(holder) if holder != view.status.me && !view.is_live(holder) => {
+            Err(format!("its holder, a process of {}, is gone", holder.node))
+        }
         Some(holder) if holder != view.status.me => Err(format!("{} holds it", holder.node)),
         Some(_) if must_stop => Err("it is giving the role up".to_owned()),
         Some(holder) if may_act => {
@@ -619,6 +624,8 @@ mod tests {
         let holder = Some(Peer { node, boot });
         view.roles = Arc::new([(role, RoleState { holder, ..held })].into());
         assert_eq!(well(Time::ZERO, &view), leader[..4]);
+        let reason = holds(Time::ZERO, &view, &Host::default(), "primary");
+        assert!(reason.is_err_and(|it| it.ends_with("is gone")));
     }
 
     #[test]

@@ -206,7 +206,7 @@ function drawRoles() {
     html(row, "td", {}, `${why} by entry ${role.epoch}`);
   }
   if (cluster.roles.length === 0) {
-    html(html(rows, "tr"), "td", { colSpan: 3 }, "no role is configured");
+    html(html(rows, "tr"), "td", { colSpan: 3 }, "no role was granted yet");
   }
 }
 
