@@ -297,7 +297,7 @@ fn problems_of_members(members: &[Member]) -> impl Iterator<Item = String> {
 /// elsewhere.
 fn problem_of_link(link: &LinkHealth) -> Option<String> {
     let (node, delays) = (link.node, link.delays);
-    // The usual latency of a long link is not the cause. The quality says about how long that is.
+    // The usual latency of a long link is not the cause. The quality gives an estimate of it.
     let usual =
         (delays.latency + delays.jitter + delays.transfer + delays.loss) / 1000 * link.quality;
     let parts = [

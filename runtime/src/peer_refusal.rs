@@ -148,7 +148,7 @@ impl PeerRefusal {
     }
 
     pub(crate) fn of_tls(error: &rustls::Error) -> PeerRefusal {
-        // The text can quote any amount of a stranger's certificate.
+        // The text can quote any amount of an unknown peer's certificate.
         let other = || PeerRefusal::Tls(error.to_string().chars().take(300).collect());
         if let rustls::Error::InvalidCertificate(problem) = error {
             return PeerRefusal::of_certificate(problem).unwrap_or_else(other);

@@ -688,7 +688,7 @@ impl<H> Routes<H> {
             }
         }
         let others = if reads.len() > 1 { reads } else { &[] };
-        // The owner reads if the replicas lack a table or fail. If they are busy, only a hot table.
+        // The owner reads if the replicas lack a table or fail, or are too busy for a hot table.
         let is_failing = |it: &Drawn| self.verdict(it[0], &context) > Verdict::Warming;
         let replica = match preferred.map_or(Ok(None), |it| self.choose(it, others, &context)) {
             Err(_) if is_hot => None,

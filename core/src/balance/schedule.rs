@@ -22,7 +22,8 @@ pub(super) struct Schedule {
     /// Each node once.
     indices: Vec<u32>,
     order: Vec<u32>,
-    /// The node with the most turns and `order` without it, if it has a quarter of unequal turns.
+    /// If the weights differ and one node has a quarter of them or more: the heaviest node, and
+    /// `order` without it.
     heaviest: Option<(u32, Vec<u32>)>,
     /// 2^64 / `order.len()`, rounded up: a remainder by two multiplications (Lemire et al. 2019).
     reciprocal: u64,

@@ -310,8 +310,8 @@ impl LinkMonitor {
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         // The cap keeps a single pause from masking later delays of the links.
         self.lateness_us = (self.lateness_us * 15 + late_us.min(2 * SLACK_US)) / 16;
-        let yields = |(at, pause): (Time, _)| late >= pause || now.since(at) > MEASURED_FOR * 2;
-        if let Some(place) = self.pauses.iter_mut().find(|it| yields(**it)) {
+        let is_free = |(at, pause): (Time, _)| late >= pause || now.since(at) > MEASURED_FOR * 2;
+        if let Some(place) = self.pauses.iter_mut().find(|it| is_free(**it)) {
             *place = (now, late);
         }
     }

@@ -24,7 +24,7 @@ use crate::holder::{Holder, NameProblem, Subject, subject_of};
 use crate::identity::{Admission, Identity};
 
 /// The most certificates that may follow the first one in a chain. Verification tries them in every
-/// order, so a stranger could keep a node busy for a minute with a long chain.
+/// order, so an unknown peer could keep a node busy for a minute with a long chain.
 const INTERMEDIATES_MAX: usize = 4;
 
 /// A certificate that our authorities vouch for, but whose name is not accepted.
