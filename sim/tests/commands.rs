@@ -576,10 +576,10 @@ fn exclusive_role_moves_only_as_the_runtime_allows() {
 fn exclusive_role_waits_for_the_longer_lease_of_its_holder() {
     let scenario = "nodes 3\nconfig control.role_lease 20s on n1\nat 3s isolate n1\nend at 30s";
     let out = printed(scenario, &[]);
-    // The next holder waits for 22 s from the last renewal.
-    let is_late = |line: &str| line.starts_with("t=24.") || line.starts_with("t=25.");
-    let is_grant = |line: &&str| line.contains("device is held by n");
-    assert!(out.lines().filter(is_grant).any(is_late), "{out}");
+    // The next holder waits for 22 s from the last renewal, which is shortly before the cut.
+    let is_late_grant =
+        |line: &str| line.starts_with("t=24.") && line.contains("device is held by");
+    assert!(out.lines().any(is_late_grant), "{out}");
 }
 
 #[test]
