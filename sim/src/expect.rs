@@ -82,6 +82,8 @@ words! {
         Deaths = "deaths",
         /// Sessions that a client found lost after one of its requests had been answered.
         SessionsLost = "sessions lost",
+        /// Rolling restarts that ended with all their nodes restarted and healthy.
+        RollingRestarts = "rolling restarts",
     }
 }
 

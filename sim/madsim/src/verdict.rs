@@ -276,7 +276,8 @@ fn check_expectations(plan: &Plan, cluster: &Cluster, acknowledged: u64, found: 
             | Count::Lost
             | Count::Suspicions
             | Count::Deaths
-            | Count::SessionsLost => {
+            | Count::SessionsLost
+            | Count::RollingRestarts => {
                 unreachable!("refused before the run")
             }
         };

@@ -13,7 +13,8 @@ use crate::span::Span;
 /// The words an expectation may begin with.
 const CLAIMS: &str = "\
     leader no same new terms leaders acknowledged stale lost suspicions deaths gap alive \
-    suspected dead left converged running down halted corrupt refused answered gone route sessions";
+    suspected dead left converged running down halted corrupt refused answered gone route \
+    sessions rolling";
 /// The words that may follow a claim.
 const TAIL: &str = "within by until for since of everywhere somewhere on";
 
@@ -124,6 +125,10 @@ impl Draft {
             "sessions" => {
                 clause.one_of("what to count", "lost")?;
                 counted(Count::SessionsLost, clause)?
+            }
+            "rolling" => {
+                clause.one_of("what to count", "restarts")?;
+                counted(Count::RollingRestarts, clause)?
             }
             "gap" => Claim::Gap(values::compare(clause), values::span(clause)?),
             "converged" => Claim::Converged,

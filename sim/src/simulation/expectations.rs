@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::id::{NodeId, Peer, Term};
+use quorate_core::id::{LogIndex, NodeId, Peer, Term};
 use quorate_core::membership::{Member, State};
 use quorate_core::raft::Role;
 
@@ -55,6 +55,8 @@ pub(super) struct History {
     pub(super) beliefs: Vec<(u64, NodeId, NodeId, State)>,
     /// Each election won: time and leader.
     pub(super) elections: Vec<(u64, NodeId)>,
+    /// The rolling restarts that have finished, by the entry that began each.
+    pub(super) finished_restarts: BTreeSet<LogIndex>,
 }
 
 /// `Ok` if a claim holds. Both variants describe what was found.
@@ -251,6 +253,7 @@ impl Simulation {
             Count::Suspicions => seen(State::Suspect),
             Count::Deaths => seen(State::Dead),
             Count::SessionsLost => self.services.sessions_lost,
+            Count::RollingRestarts => self.history.finished_restarts.len() as u64,
         }
     }
 

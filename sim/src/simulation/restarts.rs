@@ -27,10 +27,13 @@ impl Simulation {
             return false;
         };
         let me = self.hosts[index].view().map(|it| it.me());
-        if let placement::Notice::Restart(plan) = notice
-            && let Some(holder) = plan.current.filter(|_| plan.current == me)
-        {
-            self.push_for(index, self.now, ProcessDue::Release { holder });
+        if let placement::Notice::Restart(plan) = notice {
+            if let Some(holder) = plan.current.filter(|_| plan.current == me) {
+                self.push_for(index, self.now, ProcessDue::Release { holder });
+            }
+            if plan.end == Some(control::RestartEnd::Finished) {
+                self.history.finished_restarts.insert(plan.id);
+            }
         }
         matches!(*notice, placement::Notice::Drained { restart } if self.drain(index, restart))
     }
