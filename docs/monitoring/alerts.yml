@@ -10,7 +10,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           runbook: docs/operations.md#quoratenodedown
       - alert: QuorateRestartLoop
-        expr: resets(quorate_communication_bytes_sent_total[10m]) > 3
+        expr: changes(quorate_health_boot[10m]) > 3
         for: 1m
         labels: { severity: warning }
         annotations:

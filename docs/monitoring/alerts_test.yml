@@ -122,8 +122,8 @@ tests:
     input_series:
       - { series: 'quorate_raft_is_leader{job="quorate", instance="n1"}', values: "1 0 1 0 1 0 1 0 1 0 1" }
       - { series: 'quorate_failover_role_holder{job="quorate", instance="n1", role="primary"}', values: "1 0 1 0 1 0 1 0 1 0 1" }
-      - { series: 'quorate_communication_bytes_sent_total{job="quorate", instance="n1"}', values: "9 1 9 1 9 1 9 1 9 1 9" }
-      - { series: 'quorate_communication_bytes_sent_total{job="quorate", instance="n2"}', values: "1+1x5 1+1x5" }
+      - { series: 'quorate_health_boot{job="quorate", instance="n1"}', values: "1 2 2 3 3 4 4 5 5 6 6" }
+      - { series: 'quorate_health_boot{job="quorate", instance="n2"}', values: "1x5 2x5" }
     promql_expr_test:
       - expr: 'count by (role) (ALERTS{alertname="QuorateRoleUnstable", alertstate="firing"})'
         eval_time: 10m

@@ -40,6 +40,8 @@ metrics! {
         connections: Gauge in Communication,
         /// The time until this node's certificate expires.
         certificate_left_seconds: Gauge in Communication,
+        /// The number of this start of the node. It is higher after each restart.
+        boot: Gauge in Health,
         /// Health checks requested by the host or through an HTTP endpoint.
         health_checks: Counter in Health,
         /// Health checks that found a problem.
@@ -89,6 +91,7 @@ impl Metrics {
             connections_rejected: context.limiter.rejected(),
             connections_refused: context.refusals.count(),
             certificate_left_seconds: seconds(context.access.settings().validity_left()),
+            boot: context.published.view().map_or(0, |it| it.status.me.boot),
             health_checks: context.checks.all.load(Ordering::Relaxed),
             failed_checks: context.checks.failed.load(Ordering::Relaxed),
             event_loop_stalls: context.event_loop_stalls.load(Ordering::Relaxed),
