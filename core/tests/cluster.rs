@@ -196,6 +196,21 @@ fn a_quiet_cluster_keeps_its_leader_and_suspects_nobody() {
     assert!(found.is_empty(), "{found:?}");
 }
 
+/// Indirect probes keep the leader alive, so no member changes.
+#[test]
+fn learner_that_cannot_connect_to_its_leader_is_advised_to_stop() {
+    let mut cluster = formed_cluster(3, 7);
+    cluster.start(4);
+    let seeds = vec![address(1)];
+    cluster.command(4, Command::Join { seeds });
+    cluster.run_until(5_000, "the learner has the log", |c| is_caught_up(c, 4));
+    cluster.run_for(10_000);
+    cluster.break_link(4, cluster.leader().unwrap());
+    cluster.run_until(15_000, "the advice", |c| {
+        c.node(4).view().is_advised_to_stop()
+    });
+}
+
 /// Five voters and three learners. The leader, another voter and two learners are cut off.
 #[test]
 fn learners_report_a_stable_quorum_and_its_loss_after_a_partition() {

@@ -621,6 +621,11 @@ impl Node {
                     && self.links.active(node).is_none();
                 next.push(Work::Raft(raft::Input::PeerDown { node, dead }));
                 next.extend(dead.then_some(Work::Links(links::Input::Gone { node })));
+                // A learner has no election timeout that would show it the loss of its quorum.
+                let raft = self.raft.soft_state();
+                if raft.role == raft::Role::Learner && raft.leader == Some(node) {
+                    next.push(REVIEW_PLACEMENT);
+                }
             }
             links::Output::Relayed { node, relay } => {
                 let (relay, was_direct) = (Some(relay), true);

@@ -12,7 +12,7 @@
 //!
 //! A node without a quorum counts its suspects as lost. If it is alone, no member confirms its
 //! suspicions, and it takes half a minute to declare the others dead. Under [`Strategy::LogBacked`]
-//! a node that has lost no member counts the voters without a direct connection as lost: a
+//! a node that has lost no voter counts the voters without a direct connection as lost: a
 //! neighbour's gossip can keep all members alive, although the leader is out of reach.
 //!
 //! A node that restarts knows no members until it meets them. So it counts the voters of its log
@@ -205,6 +205,7 @@ impl Advisor {
                 self.reachable.clear();
                 self.long_lost.clear();
             }
+            self.had_quorum = cluster.has_quorum;
             // The quorum may be lost some time after a suspicion starts, or before a connection
             // closes.
             return match has_suspects || lacks_quorum {
@@ -226,8 +227,8 @@ impl Advisor {
                 }
             }
         }
-        // Any other loss leads to the same advice, which a closing connection would only delay.
-        if reachable == all {
+        // A lost voter leads to the same advice, which a closing connection would only delay.
+        if !all.difference(&reachable).any(matters) {
             reachable.retain(|it| !is_cut_off(*it));
         }
         let has_changed = all.symmetric_difference(&self.view.members).any(matters)

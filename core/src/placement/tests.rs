@@ -1768,6 +1768,44 @@ fn quorum_must_be_missing_at_two_polls_before_a_node_is_advised_to_stop() {
     assert_eq!(advised_at.collect::<Vec<_>>(), [21]);
 }
 
+/// The seconds at which n1 gets advice. All voters are alive, and the learner n4 comes and goes.
+fn advice_with_unsteady_learner(
+    direct: &[u64],
+    is_dead: impl Fn(u64) -> bool,
+    has_quorum: impl Fn(u64) -> bool,
+) -> Vec<u64> {
+    let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
+    for node in direct {
+        fixture.owners.direct.insert(NodeId(*node), ());
+    }
+    let mut advisor = Advisor::new(Strategy::LogBacked, true);
+    let is_advised = |secs: &u64| {
+        let state = match is_dead(*secs) {
+            true => MemberState::Dead,
+            false => MemberState::Alive,
+        };
+        fixture.set_member(peer(4, 1), state, |_| {});
+        let (mut cluster, mut out) = (fixture.owners.cluster(), Vec::new());
+        cluster.has_quorum = has_quorum(*secs);
+        advisor.review(Time::from_millis(secs * 1000), &cluster, &mut out);
+        !out.is_empty()
+    };
+    (0..100).filter(is_advised).collect()
+}
+
+#[test]
+fn learner_that_comes_and_goes_does_not_delay_the_advice_to_stop() {
+    let advice = advice_with_unsteady_learner(&[], |secs| secs % 6 >= 3, |_| false);
+    assert_eq!(advice, [10]);
+}
+
+#[test]
+fn single_polls_without_a_quorum_do_not_add_up() {
+    let is_overloaded = |secs| [5, 60].contains(&secs);
+    let advice = advice_with_unsteady_learner(&[2, 3], is_overloaded, |it| !is_overloaded(it));
+    assert_eq!(advice, [0; 0]);
+}
+
 mod sessions {
     use super::*;
     use crate::control::SessionCommand;

@@ -45,6 +45,8 @@ pub(crate) struct Cluster {
     pub(crate) machine_work: Vec<(u64, MachineWork)>,
     hanging: BTreeMap<u64, Vec<(Lsn, Record)>>,
     cut_off: BTreeSet<u64>,
+    /// Two nodes that cannot connect to each other.
+    broken: Option<[u64; 2]>,
     /// The feature levels supported by nodes that start from now on.
     pub(crate) build: LevelRange,
     pub(crate) halted: BTreeMap<u64, Incompatible>,
@@ -73,6 +75,7 @@ impl Cluster {
             machine_work: Vec::new(),
             hanging: BTreeMap::new(),
             cut_off: BTreeSet::new(),
+            broken: None,
             build,
             halted: BTreeMap::new(),
             voters,
@@ -191,8 +194,17 @@ impl Cluster {
         self.cut_off = nodes.into_iter().collect();
     }
 
+    /// Closes the connection between two nodes, and lets them make no other.
+    #[allow(dead_code)] // Not every suite breaks a link.
+    pub(crate) fn break_link(&mut self, one: u64, other: u64) {
+        self.broken = Some([one, other]);
+        let link = self.node(one).view().link(NodeId(other));
+        self.hang_up(link.expect("they are connected"));
+    }
+
     fn is_cut(&self, one: u64, other: u64) -> bool {
         self.cut_off.contains(&one) != self.cut_off.contains(&other)
+            || [Some([one, other]), Some([other, one])].contains(&self.broken)
     }
 
     /// The messages in flight to a node.
