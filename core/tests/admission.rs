@@ -245,6 +245,55 @@ fn learner_cannot_change_voters_or_roles_and_removes_only_itself() {
 }
 
 #[test]
+fn learner_releases_its_role_although_the_new_leader_has_not_applied_the_grant() {
+    let mut cluster = formed_cluster(3, 1);
+    let role = RoleName::new("archive").expect("a name");
+    let grant = control::Command::GrantRole {
+        role: role.clone(),
+        holder: cluster.node(4).view().me(),
+        expected: Epoch(0),
+    };
+    let Ok(Answer::Applied { index, .. }) = decide(&mut cluster, 1, grant) else {
+        panic!("there is a quorum");
+    };
+    cluster.run_for(500);
+    for voter in 1..=3 {
+        cluster.kill(voter);
+    }
+    let expected = Epoch(index.0);
+    let (request, command) = (None, control::Command::ReleaseRole { role, expected });
+    let ticket = cluster.command(4, Command::Propose { request, command });
+    for voter in 1..=3 {
+        cluster.start(voter);
+        let seeds = vec![address(4)];
+        cluster.command(voter, Command::Join { seeds });
+    }
+    // The leader's first entry cannot commit for a while.
+    let leads = |c: &Cluster, node| c.node(node).view().status().leader == Some(NodeId(node));
+    cluster.run_until(3_000, "a leader", |c| (1..=3).any(|it| leads(c, it)));
+    (1..=3).for_each(|voter| cluster.hang_disk(voter));
+    cluster.run_for(120);
+    (1..=3).for_each(|voter| cluster.resume_disk(voter));
+    cluster.run_until(3_000, "an answer", |c| c.answers.contains_key(&ticket));
+    let answer = &cluster.answers[&ticket];
+    let is_released = matches!(answer, Ok(Answer::Applied { outcome: Ok(_), .. }));
+    assert!(is_released, "{answer:?}");
+}
+
+#[test]
+fn add_node_finds_a_removal_that_is_not_applied_yet_after_a_restart() {
+    let mut cluster = formed_cluster(3, 1);
+    let (node, address) = (NodeId(4), address(4));
+    assert!(decide(&mut cluster, 1, control::Command::RemoveNode { node }).is_ok());
+    cluster.run_until(10_000, "n4 is removed", |c| is_removed(c, 4));
+    cluster.run_for(500);
+    cluster.kill(2);
+    cluster.start(2);
+    let added = ask(&mut cluster, 2, Command::AddNode { node, address });
+    assert!(matches!(added, Err(Refusal::Removed { .. })), "{added:?}");
+}
+
+#[test]
 fn add_node_needs_the_right_address_and_node_id() {
     let mut cluster = formed_cluster(3, 0);
     cluster.start(5);

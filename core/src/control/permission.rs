@@ -34,10 +34,10 @@ pub fn may_propose(member: NodeId, command: &Command, state: &State) -> bool {
             MachineOperation::Apply(_) => true,
             MachineOperation::Check { .. } => false,
         },
-        Command::ReleaseRole { role, expected: _ } => {
-            let holder = state.role(role).and_then(|role| role.holder);
-            holder.is_some_and(|holder| holder.node == member)
-        }
+        // A later epoch may be that of a grant to another node, which is not applied yet.
+        Command::ReleaseRole { role, expected } => state.role(role).is_some_and(|it| {
+            *expected <= it.epoch && it.holder.is_some_and(|holder| holder.node == member)
+        }),
         Command::ChangeVoters(change) => {
             change.add.is_empty() && change.remove.iter().eq([&member])
         }
@@ -114,9 +114,9 @@ mod tests {
             };
             state.apply(LogIndex(index), &envelope);
         }
-        let release = |name| Command::ReleaseRole {
+        let release = |name, epoch| Command::ReleaseRole {
             role: role(name),
-            expected: Epoch(1),
+            expected: Epoch(epoch),
         };
         let drain = |node| {
             let peer = Peer { node, boot: 1 };
@@ -138,9 +138,10 @@ mod tests {
             (Command::Barrier, true),
             (machine(MachineOperation::Apply(Payload::default())), true),
             (machine(MachineOperation::Check { from, sum }), false),
-            (release("mine"), true),
-            (release("theirs"), false),
-            (release("nobodys"), false),
+            (release("mine", 1), true),
+            (release("mine", 3), false),
+            (release("theirs", 1), false),
+            (release("nobodys", 1), false),
             (grant("new", me), false),
             (Command::ChangeVoters(VoterChange::remove(me)), true),
             (Command::ChangeVoters(VoterChange::remove(other)), false),

@@ -26,7 +26,7 @@
 //! * I3: only a voter that this node's log names can end a rejection before the admission is
 //!   applied. Such a voter could just as well claim to lead, and send the entry.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
@@ -99,8 +99,11 @@ impl Node {
     pub(super) fn on_add_node(&mut self, ticket: Ticket, node: NodeId, address: SocketAddr) {
         let member = self.membership.member(node);
         // The removal comes first: a removed voter is a live member until it has lost its vote.
-        let answer = if let Some(at) = self.control.state().removed().get(&node) {
-            Err(Refusal::Removed { node, at: *at })
+        // After a start, it may be in the log and not applied yet.
+        let removal = self.control.state().removed().get(&node).copied();
+        let removal = removal.or_else(|| *self.unapplied_removals().get(&node)?);
+        let answer = if let Some(at) = removal {
+            Err(Refusal::Removed { node, at })
         } else if let Some(member) = member.filter(|member| member.state.is_live()) {
             Ok(Answer::Added(member))
         } else if self.admission.adding.contains_key(&node) {
@@ -228,8 +231,8 @@ impl Node {
         let is_new = |node: &NodeId| !old.contains_key(node);
         let all = removed.len();
         if removed.keys().any(is_new) {
-            let admitted = self.unapplied_admissions();
-            removed.retain(|node, _| !(is_new(node) && admitted.contains(node)));
+            let later = self.unapplied_removals();
+            removed.retain(|node, _| !(is_new(node) && later.get(node) == Some(&None)));
         }
         self.admission.awaits_admission = removed.len() < all;
         if removed == *old {
@@ -245,22 +248,23 @@ impl Node {
         }
     }
 
-    /// The nodes that the entries after the last applied one admit, and do not remove again.
-    fn unapplied_admissions(&self) -> BTreeSet<NodeId> {
-        let (mut admitted, mut decoded) = (BTreeSet::new(), Envelope::BLANK);
-        let mut index = self.control.state().applied().next();
-        while let Some(entry) = self.raft.entry(index) {
+    /// What the entries after the last applied one decide in the end about a node: the entry that
+    /// removes it, or `None` if it is admitted.
+    fn unapplied_removals(&self) -> BTreeMap<NodeId, Option<LogIndex>> {
+        let (mut removals, mut decoded) = (BTreeMap::new(), Envelope::BLANK);
+        let mut index = self.control.state().applied();
+        while let Some(entry) = self.raft.entry(index.next()) {
             index = index.next();
             if decoded.read_entry(&entry.data).is_err() {
                 continue;
             }
             if let control::Command::AdmitNode { node } = decoded.command {
-                admitted.insert(node);
+                removals.insert(node, None);
             } else if let control::Command::RemoveNode { node } = decoded.command {
-                admitted.remove(&node);
+                removals.insert(node, Some(index));
             }
         }
-        admitted
+        removals
     }
 
     /// Sends a node the reason, and closes the connection.

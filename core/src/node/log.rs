@@ -391,6 +391,15 @@ impl Node {
         self.buffers.bytes.clear();
         codec::encode(&*envelope, &mut self.buffers.bytes);
         if let Some(refused) = self.refusal(&envelope, proposer, self.buffers.bytes.len()) {
+            // A new leader may not have applied the entry that made the proposer a holder or a
+            // coordinator. The proposer tries again.
+            let applied = self.raft.term_at(self.control.state().applied());
+            if let Command::ReleaseRole { .. } | Command::Transactions(_) = envelope.command
+                && matches!(refused, Refused::NeedsVoter { .. })
+                && applied != Some(self.raft.soft_state().term)
+            {
+                return next.push(control::Input::NotAppended(envelope).into());
+            }
             return next.push(control::Input::Refused { envelope, refused }.into());
         }
         let data = Payload::copy_from(&self.buffers.bytes);

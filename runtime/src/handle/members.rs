@@ -68,6 +68,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
     /// Adds a node to the cluster: dials it until it is a member, and announces it to the other
     /// members. If the node was removed earlier, this first readmits it through the control log.
+    /// Without a quorum this node may not know of the removal, which then stays in force.
     ///
     /// A process that has called [`leave`](Self::leave) ignores this: it must call `join_cluster`.
     /// A drain from before the removal may continue: call [`end_drain`](Self::end_drain) on that
