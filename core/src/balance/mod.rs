@@ -32,6 +32,7 @@ mod offer;
 mod request;
 mod routes;
 mod schedule;
+mod tables;
 
 #[cfg(test)]
 mod tests;
@@ -158,8 +159,10 @@ impl Snapshot {
         }
     }
 
-    fn holder(&self, role: &RoleName) -> Option<(Peer, Epoch)> {
-        *self.roles.get(role)?
+    /// The holder of a role, if it is among the targets.
+    fn live_holder(&self, role: &RoleName) -> Option<tables::Holder> {
+        let (peer, epoch) = (*self.roles.get(role)?)?;
+        Some((self.index(peer)?, epoch))
     }
 
     /// The index of a boot among the targets.

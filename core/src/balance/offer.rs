@@ -72,13 +72,6 @@ impl Offer {
         lookup(&self.tables, table).map(Option::as_ref)
     }
 
-    /// How specific the best match for a table is. An exact name beats every prefix.
-    pub(super) fn fit(&self, table: &str) -> Option<usize> {
-        let prefixes = self.tables.keys().filter(|name| is_prefix(name, table));
-        let exact = self.tables.contains_key(table).then_some(usize::MAX);
-        exact.or_else(|| prefixes.map(String::len).max())
-    }
-
     pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Capacity(capacity) => self.capacity = capacity.clamp(1, CAPACITY_MAX),

@@ -16,7 +16,7 @@
 //! rival n7 has 1 of 10 ms. The product of (3 + 1) and 8 is larger than that of (1 + 1) and 10: n7
 //! gets the request.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -25,9 +25,10 @@ use core::time::Duration;
 
 use super::choice::{Candidate, Choice, Distance, Verdict, factor, fixed_cost, weights_of};
 use super::load::{BUSY, BUSY_FOR, Entry, InFlight, exp2};
-use super::offer::{CAPACITY_DEFAULT, is_prefix, lookup};
+use super::offer::CAPACITY_DEFAULT;
 use super::request::{NoTarget, Request};
 use super::schedule::Schedule;
+use super::tables::{Holder, Owner, Tables};
 use super::{Snapshot, Target};
 use crate::control::{Strategy, Weights};
 use crate::fingerprint::scramble;
@@ -49,8 +50,6 @@ const MOVING_MARGIN: i32 = 512;
 /// Nodes whose latency differs from the mean by less than this factor (256 × log2) count as equally
 /// fast.
 const ALIKE: i32 = 256;
-/// A router remembers at most this many tables of nodes that are gone.
-const LOST_MAX: usize = 4096;
 
 /// Where the routing node is, and where its requests may go beyond that.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,9 +77,9 @@ pub struct Routes<H> {
     /// One for each target of the snapshot, at the same index.
     pub(super) nodes: Vec<Node<H>>,
     pub(super) any: Group,
-    tables: BTreeMap<String, Table>,
-    /// The tables whose last node is gone, with their roles. No other owner takes them over.
-    lost: BTreeMap<String, RoleName>,
+    tables: Arc<Tables>,
+    /// One for each set of nodes in `tables`.
+    groups: Vec<Group>,
 }
 
 #[derive(Debug)]
@@ -95,28 +94,6 @@ pub(super) struct Node<H> {
 /// Nodes that may serve the same requests, one tier for each data centre, the local one first.
 /// Under [`Strategy::LocalityAware`] its other zones follow as a tier of their own.
 type Group = Vec<Schedule>;
-
-/// The nodes that have a table.
-#[derive(Clone, Debug)]
-struct Table {
-    owner: Owner,
-    /// All nodes that have it, except its owner.
-    replicas: Group,
-    /// All nodes that have it.
-    all: Group,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Owner {
-    /// No role owns it.
-    Nobody,
-    /// No live node holds the role, or the holder does not have the table.
-    Missing(RoleName),
-    Node(Holder),
-}
-
-/// The index of a role's holder, and the epoch of its grant.
-type Holder = (usize, Epoch);
 
 const OVERLOADED: NoTarget = NoTarget::Overloaded {
     retry_after: BUSY_FOR,
@@ -210,8 +187,8 @@ impl<H> Routes<H> {
             began: now,
             nodes: Vec::new(),
             any: Group::default(),
-            tables: BTreeMap::new(),
-            lost: BTreeMap::new(),
+            tables: Arc::default(),
+            groups: Vec::new(),
         }
     }
 
@@ -272,13 +249,16 @@ impl<H> Routes<H> {
             },
             fastest: Arc::clone(&self.fastest),
             nodes: nodes.collect(),
+            tables: match Tables::are_same(&self.snapshot, &snapshot) {
+                true => Arc::clone(&self.tables),
+                false => Arc::new(self.tables.next(&self.snapshot, &snapshot)),
+            },
             snapshot,
             ..Routes::new(self.viewpoint.clone(), self.began)
         };
         routes.any = routes.group(0..routes.nodes.len());
-        routes.tables = routes.index_tables();
-        routes.lost = routes.tables_lost_since(self);
-        routes.index_lost_tables();
+        let sets = routes.tables.sets();
+        routes.groups = sets.map(|it| routes.group(it.iter().copied())).collect();
         let compares_all = |turns| routes.compares_all(turns);
         routes.has_fast_path = routes.tables.is_empty() && !routes.any.iter().any(compares_all);
         routes
@@ -429,106 +409,16 @@ impl<H> Routes<H> {
         turns
     }
 
-    /// Maps each table to the nodes that have it. A name that ends in `*` has a row of its own: for
-    /// tables that no other row names.
-    fn index_tables(&self) -> BTreeMap<String, Table> {
-        let targets = self.snapshot.targets();
-        let names = targets.iter().flat_map(|target| target.offer.tables.keys());
-        let mut rows: BTreeMap<&str, BTreeSet<usize>> =
-            names.map(|name| (name.as_str(), BTreeSet::new())).collect();
-        // From the offers to the rows: to ask each offer for each row would take quadratic time.
-        for (index, target) in targets.iter().enumerate() {
-            for name in target.offer.tables.keys() {
-                let first = name.strip_suffix('*').unwrap_or(name);
-                let fitting = rows.range_mut(first..);
-                let fitting = fitting.take_while(|(row, _)| *row == name || is_prefix(name, row));
-                fitting.for_each(|(_, indices)| _ = indices.insert(index));
-            }
-        }
-        let table = |(name, indices): (&str, _)| (name.into(), self.index_table(name, &indices));
-        rows.into_iter().map(table).collect()
-    }
-
-    /// Finds the owner of a table among the nodes that offer it: it takes the roles with the
-    /// longest matching name, and picks the holder with the latest epoch.
-    fn index_table(&self, name: &str, indices: &BTreeSet<usize>) -> Table {
-        let targets = self.snapshot.targets();
-        let offered = |index: &usize| Some((*index, targets[*index].offer.find(name)?));
-        let having: Vec<_> = indices.iter().filter_map(offered).collect();
-        let claim = |&(index, role): &(usize, _)| {
-            // A misspelt role must not take a table from a real one.
-            let exists = self.snapshot.roles().contains_key(role?);
-            Some(((exists, targets[index].offer.fit(name)), role?))
-        };
-        let claims: Vec<(_, &RoleName)> = having.iter().filter_map(claim).collect();
-        let best = claims.iter().map(|(fit, _)| *fit).max();
-        let best = claims.iter().filter(|(fit, _)| Some(*fit) == best);
-        let roles: Vec<&RoleName> = best.map(|(_, role)| *role).collect();
-        let held = having.iter().filter_map(|&(index, role)| {
-            let (holder, epoch) = self.snapshot.holder(role?)?;
-            (holder == targets[index].peer && roles.contains(&role?)).then_some((epoch, index))
-        });
-        let owner = match (held.max(), roles.first().copied()) {
-            (Some((epoch, index)), _) => Owner::Node((index, epoch)),
-            (None, Some(role)) => Owner::Missing(role.clone()),
-            (None, None) => Owner::Nobody,
-        };
-        let indices = having.iter().map(|(index, _)| *index);
-        let is_replica = |index: &usize| !matches!(owner, Owner::Node((it, _)) if it == *index);
-        Table {
-            replicas: self.group(indices.clone().filter(is_replica)),
-            all: self.group(indices),
-            owner,
-        }
-    }
-
-    fn table(&self, name: &str) -> Option<&Table> {
-        lookup(&self.tables, name)
-    }
-
-    /// A table stays lost until a node names it, or the holder of its role names its own tables.
-    fn tables_lost_since(&self, before: &Routes<H>) -> BTreeMap<String, RoleName> {
-        let is_served = |role: &RoleName| {
-            let holder = self.holder(role);
-            let offer = holder.map(|(index, _)| &self.snapshot.targets()[index].offer);
-            offer.is_ok_and(|it| it.tables.values().flatten().any(|it| it == role))
-        };
-        let targets = before.snapshot.targets().iter();
-        let gone = targets.filter(|it| self.snapshot.index(it.peer).is_none());
-        gone.flat_map(|it| &it.offer.tables)
-            .filter_map(|(name, role)| Some((name, role.as_ref()?)))
-            .chain(&before.lost)
-            .filter(|(name, role)| !self.tables.contains_key(*name) && !is_served(role))
-            .take(LOST_MAX)
-            .map(|(name, role)| (name.clone(), role.clone()))
-            .collect()
-    }
-
-    /// Adds a row without an owner for each lost table that a live `prefix*` matches. Its writes
-    /// would otherwise go to the holder of another role.
-    fn index_lost_tables(&mut self) {
-        for (name, role) in &self.lost {
-            if self.snapshot.roles().contains_key(role)
-                && let Some(mut table) = self.table(name).cloned()
-            {
-                table.owner = Owner::Missing(role.clone());
-                self.tables.insert(name.clone(), table);
-            }
-        }
-    }
-
     /// Fails if a request uses a table whose last node is gone.
     fn refuse_lost(&self, request: &Request) -> Result<(), NoTarget> {
-        let is_lost = |it: &&String| lookup(&self.lost, it).is_some() && self.table(it).is_none();
-        let lost = request.writes.iter().chain(&request.reads).find(is_lost);
-        let lost = lost.cloned();
+        let mut used = request.writes.iter().chain(&request.reads);
+        let lost = used.find(|it| self.tables.is_lost(it)).cloned();
         lost.map_or(Ok(()), |table| Err(NoTarget::UnknownTable { table }))
     }
 
     /// The live holder of a role.
     fn holder(&self, role: &RoleName) -> Result<Holder, NoTarget> {
-        let held = self.snapshot.holder(role);
-        let found = held.and_then(|(peer, epoch)| Some((self.snapshot.index(peer)?, epoch)));
+        let found = self.snapshot.live_holder(role);
         found.ok_or_else(|| NoTarget::NoHolder { role: role.clone() })
     }
 
@@ -551,13 +441,13 @@ impl<H> Routes<H> {
         }
         // A table that no node has named belongs to the node that owns all others.
         let mut used = request.writes.iter().chain(&request.reads);
-        let unknown = used.find(|name| self.table(name).is_none());
+        let unknown = used.find(|name| self.tables.get(name).is_none());
         let owner = self.common_owner(&request.writes, request.to_owner || unknown.is_some())?;
         // Without an owner all known tables are read-only, and no node may take a change.
         owner.map(Some).ok_or_else(|| match unknown {
             Some(name) => NoTarget::UnknownTable { table: name.into() },
             None => NoTarget::ReadOnlyTable {
-                table: self.tables.keys().next().cloned().unwrap_or_default(),
+                table: self.tables.rows.keys().next().cloned().unwrap_or_default(),
             },
         })
     }
@@ -565,8 +455,8 @@ impl<H> Routes<H> {
     /// The one node that owns the `written` tables, and with `owns_all` every table that has an
     /// owner.
     fn common_owner(&self, written: &[String], owns_all: bool) -> Result<Option<Holder>, NoTarget> {
-        let named = |name| Some((name, self.table(String::as_str(name))?));
-        let others = self.tables.iter().take_while(|_| owns_all);
+        let named = |name| Some((name, self.tables.get(String::as_str(name))?));
+        let others = self.tables.rows.iter().take_while(|_| owns_all);
         let others = others.filter(|(_, table)| table.owner != Owner::Nobody);
         let mut only: Option<Holder> = None;
         for (name, table) in written.iter().filter_map(named).chain(others) {
@@ -675,16 +565,17 @@ impl<H> Routes<H> {
         let (mut preferred, mut all) = (None, &self.any);
         // Backwards, so that the groups of the first table with an owner remain.
         for name in reads.iter().rev() {
-            let Some(table) = self.table(name) else {
+            let Some(table) = self.tables.get(name) else {
                 // The owner of all named tables also has the others, such as those of the system.
                 let owner = self.common_owner(&[], true).ok().flatten();
                 let owner = owner.ok_or_else(|| NoTarget::UnknownTable { table: name.into() })?;
                 return self.pick_owner(owner, reads, context);
             };
             if preferred.is_none() || table.owner != Owner::Nobody {
+                all = &self.groups[table.all];
                 // An owner that is alone in its data centre would get all reads of a hot table.
-                let spreads = is_hot && table.all.first().is_some_and(|it| it.indices().len() > 1);
-                (preferred, all) = ((!spreads).then_some(&table.replicas), &table.all);
+                let spreads = is_hot && all.first().is_some_and(|it| it.indices().len() > 1);
+                preferred = (!spreads).then_some(&self.groups[table.replicas]);
             }
         }
         let others = if reads.len() > 1 { reads } else { &[] };
@@ -784,7 +675,7 @@ impl<H> Routes<H> {
     fn refuse_elsewhere(&self, index: usize, tables: &[String]) -> Result<(), NoTarget> {
         let offer = &self.snapshot.targets()[index].offer;
         let is_elsewhere =
-            |name: &&String| self.table(name).is_some() && offer.find(name).is_none();
+            |name: &&String| self.tables.get(name).is_some() && offer.find(name).is_none();
         let found = tables.iter().find(is_elsewhere).cloned();
         found.map_or(Ok(()), |table| Err(NoTarget::NotTogether { table }))
     }
