@@ -36,7 +36,7 @@ use crate::control::sessions::{
 };
 use crate::control::{Command, SessionCommand};
 use crate::fingerprint::scramble;
-use crate::id::{Epoch, NodeId, Peer};
+use crate::id::{Epoch, NodeId, Peer, Zone};
 use crate::membership::{Member, State};
 use crate::time::{Time, Timer, Wake};
 
@@ -159,6 +159,9 @@ struct Plan<'a> {
     lagging: BTreeSet<Peer>,
     /// Buckets that have a target lose it (I5).
     cancels_moves: bool,
+    /// For the owners in a zone: no new backup costs less. It spares each bucket that stays a scan
+    /// of all members.
+    least_costs: BTreeMap<Option<&'a Zone>, (bool, usize)>,
 }
 
 impl<'a> Plan<'a> {
@@ -171,6 +174,7 @@ impl<'a> Plan<'a> {
             in_doubt: BTreeSet::new(),
             lagging: BTreeSet::new(),
             cancels_moves: false,
+            least_costs: BTreeMap::new(),
         }
     }
 
@@ -321,9 +325,21 @@ impl<'a> Plan<'a> {
             self.transfer(AS_BACKUP, backup, owner);
             return Some(backup);
         }
+        let zone = self.zone_of(owner);
+        let cost = |plan: &Self, member: Peer, more| {
+            let is_near = zone.is_some() && plan.zone_of(member) == zone;
+            (is_near, plan.held(member)[AS_BACKUP] + more)
+        };
+        if !self.least_costs.contains_key(&zone) {
+            let eligible = self.members.values().filter(|it| self.is_eligible(it));
+            let least = eligible.map(|it| cost(self, it.peer(), 1)).min()?;
+            self.least_costs.insert(zone, least);
+        }
+        if cost(self, backup, 0) <= self.least_costs[&zone] {
+            return None;
+        }
         let other = self.candidate(number, AS_BACKUP, Some(owner))?;
-        let cost = |peer, more| (self.is_near(owner, peer), self.held(peer)[AS_BACKUP] + more);
-        (cost(other, 1) < cost(backup, 0)).then(|| {
+        (cost(self, other, 1) < cost(self, backup, 0)).then(|| {
             self.transfer(AS_BACKUP, backup, other);
             other
         })
@@ -333,6 +349,7 @@ impl<'a> Plan<'a> {
     fn transfer(&mut self, part: usize, from: Peer, to: Peer) {
         self.held.entry(from).or_default()[part] -= 1;
         self.held.entry(to).or_default()[part] += 1;
+        self.least_costs.clear();
     }
 
     fn held(&self, peer: Peer) -> BucketCounts {
@@ -358,15 +375,19 @@ impl<'a> Plan<'a> {
     /// of a dead node go to all.
     fn candidate(&self, number: u16, part: usize, beside: Option<Peer>) -> Option<Peer> {
         let is_other = |member: &&Member| beside.is_none_or(|peer| peer.node != member.node);
-        let cost = |peer: &Peer| {
-            let is_near = beside.is_some_and(|owner| self.is_near(owner, *peer));
+        let zone = beside.and_then(|it| self.zone_of(it));
+        let cost = |member: &&Member| {
+            let (peer, is_near) = (
+                member.peer(),
+                zone.is_some() && member.zone.as_ref() == zone,
+            );
             let draw = scramble(scramble(peer.node.0) ^ u64::from(number));
-            let held = self.held(*peer);
+            let held = self.held(peer);
             let held = held[part] + usize::from(part == AS_BACKUP) * held[AS_TARGET];
-            (self.lagging.contains(peer), is_near, held, draw)
+            (self.lagging.contains(&peer), is_near, held, draw)
         };
         let eligible = self.members.values().filter(|it| self.is_eligible(it));
-        eligible.filter(is_other).map(Member::peer).min_by_key(cost)
+        eligible.filter(is_other).min_by_key(cost).map(Member::peer)
     }
 
     /// Whether a member may get buckets.
@@ -386,10 +407,8 @@ impl<'a> Plan<'a> {
             && self.lagging.contains(&target) <= self.lagging.contains(&best)
     }
 
-    /// Whether two members are in the same zone.
-    fn is_near(&self, one: Peer, other: Peer) -> bool {
-        let zone_of = |peer: Peer| self.members.get(&peer.node)?.zone.as_ref();
-        zone_of(one).is_some_and(|zone| zone_of(other) == Some(zone))
+    fn zone_of(&self, peer: Peer) -> Option<&'a Zone> {
+        self.members.get(&peer.node)?.zone.as_ref()
     }
 }
 
@@ -408,7 +427,7 @@ fn with_target(number: u16, bucket: &Bucket, target: Option<Peer>) -> Placement 
 mod tests {
     use super::*;
     use crate::control::{Envelope, State as ControlState};
-    use crate::id::{ClientId, Incarnation, LogIndex, RequestId, Zone};
+    use crate::id::{ClientId, Incarnation, LogIndex, RequestId};
     use crate::level::LevelRange;
 
     fn members(alive: &[u64], dead: &[u64]) -> BTreeMap<NodeId, Member> {
