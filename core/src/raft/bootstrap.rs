@@ -149,7 +149,12 @@ impl Raft {
     }
 
     fn needs_consent(&self) -> bool {
-        self.had_vote() && !self.rebuilds_itself
+        // An initial voter may have lost its vote while it was down, and still have its old log.
+        let is_unknown = self
+            .bootstrap
+            .as_ref()
+            .is_some_and(|it| it.unknown_to.is_some());
+        (self.had_vote() || is_unknown && self.voters.contains(self.me)) && !self.rebuilds_itself
     }
 
     /// Whether this node may request its demotion: a cluster runs that does not know its new log,

@@ -251,6 +251,20 @@ fn voter_with_an_empty_disk_waits_when_rebuild_is_off() {
 }
 
 #[test]
+fn initial_voter_that_has_lost_its_vote_also_waits_when_rebuild_is_off() {
+    let mut raft = new_node();
+    raft.rebuild_by_itself(false);
+    let (yours, own, has_vote) = (Some(9), None, false);
+    let reply = NewLogReply {
+        yours,
+        own,
+        has_vote,
+    };
+    receive(&mut raft, 10, 2, Message::NewLogReply(reply));
+    assert_eq!(raft.waiting(), Some(Waiting::Consent));
+}
+
+#[test]
 fn learner_takes_the_initial_voters_from_the_log() {
     let mut cluster = Cluster::with_new_logs(3, 0, 87);
     cluster.connect_all();
