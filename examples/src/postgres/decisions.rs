@@ -29,6 +29,11 @@ pub(crate) struct Decisions {
 }
 
 impl Decisions {
+    /// The epoch of the last promotion; 0 before the first.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.primary.map_or(Epoch(0), |(_, epoch)| epoch)
+    }
+
     /// Whether a standby has this database, and at least as much of it as it had. One that was
     /// restored from a backup lacks rows that it has acknowledged.
     pub(crate) fn is_intact(&self, standby: NodeId, system: u64, position: u64) -> bool {
@@ -107,7 +112,7 @@ impl StateMachine for Decisions {
             Decision::Pause(pause) => self.pause = pause,
             Decision::AcceptLoss(node, epoch) => {
                 // Another node may have been promoted in the meantime.
-                if self.primary.is_some_and(|(_, last)| last <= epoch) {
+                if self.epoch() <= epoch {
                     self.primary = Some((node, epoch));
                     (self.synchronous, self.checkpoint) = (BTreeSet::new(), None);
                     (self.replayed, self.system) = (BTreeMap::new(), None);

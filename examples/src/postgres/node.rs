@@ -836,17 +836,23 @@ impl Node {
 
     /// Makes this node the primary, although nodes that will not return may have more data.
     pub(crate) async fn accept_loss(&self, node: NodeId) -> Result<(), Failure> {
-        let (last, mut epoch) = self.decided().primary.ok_or("there was no primary yet")?;
-        let Some(role) = self.role.state().filter(|it| it.epoch != epoch) else {
-            return Err(format!("{last} is the primary: `switchover` loses nothing").into());
-        };
+        let decided = self.decided();
+        let (mut epoch, now) = (decided.epoch(), self.role.state().unwrap_or_default().epoch);
+        let was_recovered = self.was_recovered_between(epoch, now).await?;
+        match decided.primary {
+            None if !was_recovered => return Err("there was no primary yet".into()),
+            Some((last, _)) if now == epoch || now == Epoch(0) => {
+                return Err(format!("{last} is the primary: `switchover` loses nothing").into());
+            }
+            Some(_) | None => {}
+        }
         let statuses = self.statuses().await;
         if statuses.iter().any(|it| it.node == node && it.is_empty) {
             return Err(format!("{node} has no data: name another node").into());
         }
-        if self.was_recovered_between(epoch, role.epoch).await? {
+        if was_recovered {
             // An epoch of this generation ends the wait, and is below that of the next promotion.
-            epoch = Epoch(role.epoch.0 - 1);
+            epoch = Epoch(now.0 - 1);
         }
         let decision = Decision::AcceptLoss(node, epoch);
         Ok(self.decisions.apply(decision).await?)

@@ -310,9 +310,7 @@ impl Node {
         let decided = self.decisions.read(Decisions::clone).await?;
         // A recovery may have lost later promotions. A comparison cannot replace them, because the
         // node with the newest data may not have joined the new generation yet.
-        if let Some((_, promoted)) = decided.primary
-            && self.was_recovered_between(promoted, epoch).await?
-        {
+        if self.was_recovered_between(decided.epoch(), epoch).await? {
             return Ok(Verdict::Wait(RECOVERED.into()));
         }
         let others = self.others().await?;
