@@ -12,12 +12,12 @@ use futures_lite::future::or;
 use quorate_core::balance::Viewpoint;
 use quorate_core::control::{self, Refused};
 use quorate_core::durable::{self, backup::Backup};
-use quorate_core::id::{ClusterId, NodeId, Term};
+use quorate_core::id::{ClusterId, LogIndex, MachineName, NodeId, Term};
 use quorate_core::membership::Member;
 use quorate_core::node::{Answer, Command, Config, Refusal, Status};
 use quorate_core::payload::Payload;
 use quorate_core::raft::{Assembly, Snapshot, SnapshotPart};
-use quorate_core::replicated::{KeptApart, kept_apart};
+use quorate_core::replicated::{KeptApart, kept_apart, saved_index};
 use quorate_core::time::Time;
 use quorate_core::transport::{Config as TransportConfig, Priority};
 use quorate_core::wire::codec;
@@ -145,6 +145,8 @@ impl<S: Runtime> Client<S> {
         // The core validates only the whole configuration of a node.
         let mut config = Config::lan(cluster.clone(), NodeId(1), ([127, 0, 0, 1], 1).into());
         config.transport = transport.clone();
+        // A client sends no appends, so their size must not rule out a transport.
+        config.raft.bytes_per_append_max = 1024;
         config.validate()?;
         let (runtime, configured) = (S::default(), addresses.as_slice().into());
         let client = Client::new(runtime, settings, cluster, configured, addresses, transport);
@@ -298,7 +300,8 @@ impl<S: Runtime> Client<S> {
     /// # Errors
     /// As [`ask`](Self::ask). [`Error::Timeout`] also when the host of that node does not run one
     /// of the replicated states: ask another node. `Refusal::Busy` when the cluster writes faster
-    /// than the backup is read, or another backup of that node keeps interrupting it.
+    /// than the backup is read, another backup of that node keeps interrupting it, or the node is
+    /// still catching up.
     /// [`Error::TooLargeForBackup`] when a state has more than 16 MiB on disk, which a backup
     /// cannot hold. [`Error::WrongAnswer`] when this version cannot read the cluster's snapshot.
     pub async fn backup(&self) -> Result<Backup, Error> {
@@ -665,22 +668,28 @@ impl<S: Runtime> Drop for StopOnDrop<'_, S> {
     }
 }
 
-/// Fails unless the snapshot holds every replicated state.
+/// Fails unless the snapshot holds every replicated state as of its last entry.
 fn check_complete(snapshot: &Snapshot) -> Result<(), Error> {
     // A snapshot that this version cannot read may also lack a large state.
     let read = durable::read(snapshot).map_err(|_| Error::WrongAnswer)?;
-    for (name, state) in read.machines {
-        if let Some(KeptApart { len: bytes, .. }) = kept_apart(&state) {
-            return Err(Error::TooLargeForBackup { name, bytes });
-        }
+    let mut states = read.machines.into_iter();
+    states.try_for_each(|(name, saved)| check_state(name, &saved, snapshot.meta().index))
+}
+
+fn check_state(name: MachineName, saved: &[u8], index: LogIndex) -> Result<(), Error> {
+    if let Some(KeptApart { len: bytes, .. }) = kept_apart(saved) {
+        return Err(Error::TooLargeForBackup { name, bytes });
     }
-    Ok(())
+    // A state that the node has just fetched can be newer. A restored cluster reuses the indexes
+    // after the snapshot, and that state would skip their commands.
+    match saved_index(saved) > Some(index) {
+        true => Err(Refusal::Busy.into()),
+        false => Ok(()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::id::LogIndex;
-
     use super::*;
 
     #[test]
@@ -688,5 +697,14 @@ mod tests {
         let state = Payload::copy_from(b"of a later version");
         let snapshot = Snapshot::new(LogIndex(7), Term(3), [NodeId(1)].into(), state);
         assert_eq!(check_complete(&snapshot), Err(Error::WrongAnswer));
+    }
+
+    #[test]
+    fn snapshot_with_a_newer_state_is_no_backup() {
+        for (holds, expected) in [(7, Ok(())), (9, Err(Refusal::Busy.into()))] {
+            let name = MachineName::new("c").expect("a name");
+            let saved = codec::to_vec(&LogIndex(holds));
+            assert_eq!(check_state(name, &saved, LogIndex(7)), expected);
+        }
     }
 }

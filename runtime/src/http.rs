@@ -65,16 +65,17 @@ pub(crate) struct HttpListeners<L> {
 }
 
 /// Returns the body of a GET for `path`, or the reason for an error. For operators who ask over
-/// their own connection.
+/// their own connection. A piece of a recording has at most `piece_max` bytes.
 pub(crate) async fn page<S: Runtime>(
     context: &Arc<NodeContext<S>>,
     path: &str,
+    piece_max: usize,
 ) -> Result<Vec<u8>, String> {
     if let Some(rest) = path.strip_prefix(RECORDINGS) {
         let directory = context.recordings.clone();
         let directory = directory.ok_or("it records nothing: see [recorder] in quorate.toml")?;
         let (node, rest) = (context.name.node, rest.to_owned());
-        let max = context.transport.part_bytes(RECORDING_PIECE_BYTES);
+        let max = RECORDING_PIECE_BYTES.min(piece_max);
         let reading = context.recording_reads.clone();
         if Arc::strong_count(&reading) > RECORDING_READS_MAX + 1 {
             return Err("its recordings are being read already, or their disk hangs".into());

@@ -334,6 +334,12 @@ fn split(bytes: &[u8]) -> Option<(LogIndex, Vec<SavedReply>, &[u8])> {
     Some((index, codec::decode_large(replies).ok()?, state))
 }
 
+/// The last entry in a state that [`Replica::save`] has saved.
+#[must_use]
+pub fn saved_index(saved: &[u8]) -> Option<LogIndex> {
+    codec::borrow_first(saved).map(|(index, _)| index)
+}
+
 /// The placeholder in a snapshot for a state that is too large for it and stays with the hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeptApart<'a> {
@@ -360,7 +366,7 @@ pub fn keep_apart(head: &[u8], len: u64) -> Vec<u8> {
 #[must_use]
 pub fn kept_apart(saved: &[u8]) -> Option<KeptApart<'_>> {
     let (len, head) = codec::borrow_first(saved.strip_prefix(&KEPT_APART)?)?;
-    let (index, _) = codec::borrow_first(head)?;
+    let index = saved_index(head)?;
     Some(KeptApart { index, len, head })
 }
 

@@ -75,8 +75,9 @@ pub(in crate::link) fn serve<S: Runtime>(
     let charge = Charge::new(peer.usage(), Quota::Replies, len);
     context.tasks.spawn(async move {
         let runtime = context_of_task.runtime.clone();
-        let answer = runtime.within(ANSWER_MAX, asked.answer(context_of_task, holder));
-        if let Some(Some(body)) = answer.await {
+        // The client may allow shorter messages than this node.
+        let answer = asked.answer(context_of_task, holder, peer.message_bytes_max() / 2);
+        if let Some(Some(body)) = runtime.within(ANSWER_MAX, answer).await {
             let _connection_gone = reply.send(&body);
         }
         drop(charge);
@@ -125,13 +126,15 @@ impl ExternalRequest {
         }
     }
 
-    /// The bytes of the answer; `None` if the node has stopped.
+    /// The bytes of the answer; `None` if the node has stopped. A part of a backup or a recording
+    /// has at most `part_max` bytes.
     async fn answer<S: Runtime>(
         self,
         context: Arc<NodeContext<S>>,
         holder: Holder,
+        part_max: usize,
     ) -> Option<Vec<u8>> {
-        let result = match self {
+        let mut result = match self {
             ExternalRequest::Command(Command::Leave) => drain::leave(&context).await?,
             // The client cannot confirm the read itself: its next request may reach another node.
             ExternalRequest::Command(backup @ Command::Backup { offset: 0 }) => {
@@ -146,10 +149,13 @@ impl ExternalRequest {
             },
             ExternalRequest::State(request) => return Some(request.serve(context, holder).await),
             ExternalRequest::Page(path) => {
-                let page = http::page(&context, &path).await;
+                let page = http::page(&context, &path, part_max).await;
                 return Some(codec::to_vec(&page.map(Payload::from)));
             }
         };
+        if let Ok(Answer::Backup(part)) = &mut result {
+            part.bytes = Payload::copy_from(&part.bytes[..part.bytes.len().min(part_max)]);
+        }
         Some(codec::to_vec(&result))
     }
 }
