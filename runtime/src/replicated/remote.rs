@@ -259,7 +259,8 @@ impl<S: Runtime> Access<S> {
         let (client, led) = found.and_then(Result::ok).unwrap_or((client.clone(), None));
         let mut used = self.lock();
         if !used.is_settled {
-            *used = Choice::new(client, true, led.max(*term));
+            // The term can be lower than before: the cluster may have been restored from a backup.
+            *used = Choice::new(client, true, led.or(*term));
         }
     }
 

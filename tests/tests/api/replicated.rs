@@ -20,7 +20,7 @@ use quorate_runtime::id::{ClientId, Epoch, LogIndex, MachineName, NodeId, Reques
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     Client, ClusterEvent, ClusterNetworkManager, Entry, Error, Placement, Refusal, RemoteState,
-    Replicated, StateMachine, StateOnDisk,
+    Replicated, StateMachine, StateOnDisk, TransportConfig,
 };
 use quorate_smol::SmolRuntime;
 use quorate_tests::broken_link::{BrokenLink, skip};
@@ -1582,6 +1582,15 @@ async fn batches_and_backups_fit_small_transport_limits() {
     }
     let backup = operator(&test_cluster, &node).await.backup().await;
     assert!(backup.expect("its parts fit").snapshot.meta().len > 90_000);
+
+    // The smallest limit that a client can have.
+    let mut transport = TransportConfig::LAN;
+    transport.message_bytes_max = 32 << 10;
+    let names = [format!("operator-anna.{CLUSTER}.quorate")];
+    let identity = test_cluster.authority.certificates_for(&names).identity();
+    let client = Client::<TokioRuntime>::connect_with(&identity, node.local_addr(), transport);
+    let backup = client.await.expect("connected").backup().await;
+    assert!(backup.expect("its parts fit").snapshot.meta().len > 90_000);
 }
 
 #[tokio::test]
@@ -1649,7 +1658,32 @@ async fn client_uses_a_follower_when_the_handshake_with_the_leader_hangs() {
 async fn client_leaves_a_silent_leader_as_soon_as_another_node_knows_its_successor() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path()).with_stable_leader();
-    let all = join_as_voters(three_unjoined(&cluster).await).await;
+    client_leaves_a_silent_leader(&cluster, None).await;
+}
+
+/// The term falls when a backup is restored.
+#[tokio::test]
+async fn client_leaves_a_silent_leader_after_it_has_seen_a_higher_term() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let former = loop {
+        let former = cluster.node::<TokioRuntime>(9, 0).voters([NodeId(9)]);
+        let former = former.build().await.expect("a node");
+        former.start().await.expect("it starts");
+        leader(&former).await;
+        if former.status().await.expect("it runs").term.0 >= 12 {
+            break former;
+        }
+        former.shutdown().await;
+    };
+    former.replicated::<Counter>("c").await.expect("it runs");
+    let proxy = Proxy::to(former.local_addr().expect("it listens"));
+    client_leaves_a_silent_leader(&cluster.with_stable_leader(), Some(proxy)).await;
+}
+
+/// `former` leads to the only node of another cluster of the same name, which the client uses first.
+async fn client_leaves_a_silent_leader(cluster: &TestCluster, former: Option<Proxy>) {
+    let all = join_as_voters(three_unjoined(cluster).await).await;
     let mut states = Vec::new();
     for node in &all {
         let state = node.replicated::<Counter>("c").await.expect("it runs");
@@ -1662,9 +1696,15 @@ async fn client_leaves_a_silent_leader_as_soon_as_another_node_knows_its_success
     let proxy = Proxy::to(one);
     let names = [format!("client-billing.{CLUSTER}.quorate")];
     let identity = cluster.authority.certificates_for(&names).identity();
-    let client = Client::<TokioRuntime>::connect(&identity, [proxy.address(), two]).await;
+    let addresses = former.iter().map(Proxy::address);
+    let addresses = Vec::from_iter(addresses.chain([proxy.address(), two]));
+    let client = Client::<TokioRuntime>::connect(&identity, addresses).await;
     let state = client.expect("connected").replicated::<Counter>("c");
     let state = state.expect("a name");
+    if let Some(former) = &former {
+        assert_eq!(state.apply(7).await, Ok(7));
+        former.stall_after(0);
+    }
     assert_eq!(state.apply(1).await, Ok(1));
 
     let successor = all[0].transfer_leadership(Some(NodeId(3))).await;
