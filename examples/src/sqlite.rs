@@ -46,7 +46,7 @@ fn failed(error: rusqlite::Error) -> io::Error {
     io::Error::other(error)
 }
 
-/// Removes the snapshots of a database that a crash has left, such as `n1.copy7`.
+/// Removes the snapshots of a database that a crash has left, such as `n1.db.copy7`.
 fn remove_copies(file: &Path) -> io::Result<()> {
     for entry in fs::read_dir(file.parent().unwrap_or(file))? {
         let left = entry?.path();
@@ -54,8 +54,7 @@ fn remove_copies(file: &Path) -> io::Result<()> {
             .extension()
             .and_then(|it| it.to_str()?.strip_prefix("copy"));
         if number.is_some_and(|it| it.parse::<u64>().is_ok())
-            && left.file_stem() == file.file_stem()
-            && left != file
+            && left.file_stem() == file.file_name()
         {
             fs::remove_file(left)?;
         }
@@ -101,13 +100,17 @@ impl Sqlite {
     /// The path of a snapshot while it is written or read. Files left by a crash are removed, since
     /// SQLite would replay an old journal over the new file.
     fn free_file(&self, name: &str) -> io::Result<PathBuf> {
-        for suffix in ["", "-journal", "-wal", "-shm"] {
-            let left = self.file.with_extension(format!("{name}{suffix}"));
+        let beside = |suffix| {
+            let mut path = self.file.clone().into_os_string();
+            path.push(format!(".{name}{suffix}"));
+            PathBuf::from(path)
+        };
+        for left in ["", "-journal", "-wal", "-shm"].map(beside) {
             if left.exists() {
                 fs::remove_file(left)?;
             }
         }
-        Ok(self.file.with_extension(name))
+        Ok(beside(""))
     }
 
     fn restore_from(&mut self, file: &Path, snapshot: &mut dyn Read) -> io::Result<()> {

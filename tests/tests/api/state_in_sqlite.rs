@@ -67,12 +67,13 @@ async fn names(database: &Replicated<Sqlite>) -> Vec<String> {
 #[test]
 fn copy_that_a_crash_has_left_is_removed() {
     let directory = tempfile::tempdir().expect("a directory");
-    let files = ["n1.copy7", "n2.copy7", "n1.copyright"].map(|it| directory.path().join(it));
+    let files = ["db.1.copy7", "db.2.copy7", "db.1.copyright", "db.copy7"];
+    let files = files.map(|it| directory.path().join(it));
     for file in &files {
         std::fs::write(file, "").expect("written");
     }
-    Sqlite::open(&directory.path().join("n1.db")).expect("a database");
-    assert_eq!(files.map(|it| it.exists()), [false, true, true]);
+    Sqlite::open(&directory.path().join("db.1")).expect("a database");
+    assert_eq!(files.map(|it| it.exists()), [false, true, true, true]);
 }
 
 #[test]
@@ -190,7 +191,7 @@ fn restore_ignores_the_journal_that_a_crash_left_beside_a_snapshot() {
         database
     });
     // The WAL file holds all of `old`, which is still open.
-    std::fs::copy(file("old.db-wal"), file("n1.snapshot-wal")).expect("a journal");
+    std::fs::copy(file("old.db-wal"), file("n1.db.snapshot-wal")).expect("a journal");
     let mut restored = Sqlite::open(&file("n1.db")).expect("a database");
     let mut snapshot = new.snapshot().expect("a snapshot");
     restored.restore(&mut *snapshot).expect("restored");
@@ -400,5 +401,5 @@ fn failed_copy_leaves_no_file() {
         .env("QUORATE_TEST_DATABASE", &file)
         .output();
     assert!(child.expect("a shell").status.success());
-    assert!(!file.with_extension("copy0").exists());
+    assert!(!file.with_extension("db.copy0").exists());
 }
