@@ -217,6 +217,24 @@ async fn drain_waits_for_a_prepared_transaction() {
     assert_eq!(ended, Ok(TransactionOutcome::Committed));
 }
 
+/// As with a copied `quorate.toml`, or with containers that all have the same private address.
+#[tokio::test]
+async fn drain_fails_if_another_node_answers_at_the_address() {
+    let cluster = Cluster::new(1).await;
+    let (directory, first) = (cluster.directory.path(), address(&cluster.nodes[0]));
+    quorate(directory, "certs add n2 --out .")
+        .await
+        .expect("room");
+    let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into());
+    let builder: Builder = builder.home(directory.join("n2")).voters([NodeId(1)]);
+    let second = builder.advertise(first).build().await.expect("a node");
+    second.start().await.expect("it starts");
+    let added = format!("--add n2@{}", address(&second));
+    cluster.ask("members", &added).await.expect("it answers");
+    let text = cluster.ask("drain", "n2").await.expect_err("n1 answers");
+    assert!(text.contains("n1 answers at the address of n2"), "{text}");
+}
+
 /// Three of the five voters are left, so only the role makes it unsafe to stop the node.
 #[tokio::test]
 async fn repeated_drain_fails_while_the_successor_of_its_role_is_silent() {

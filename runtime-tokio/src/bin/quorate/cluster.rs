@@ -19,6 +19,7 @@ use quorate_tokio::{
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
+use crate::log::warn;
 use crate::output::{Report, Result};
 
 /// A node whose disk hangs reports that within this time of the write.
@@ -317,17 +318,19 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
         } else {
             added?;
             if !is_current && client.status().await?.applied > LogIndex(0) {
-                eprintln!(
-                    "quorate: this node may not know all removals; if {node} was removed, add it \
-                     again through a node that has a quorum"
-                );
+                warn(&format!(
+                    "this node may not know all removals; if {node} was removed, add it again \
+                     through a node that has a quorum"
+                ));
             }
         }
     }
     if let Some(node) = options.remove {
         let members = client.members().await?;
         if members.iter().all(|it| it.node != node) {
-            eprintln!("quorate: {node} is unknown, and is removed anyway; `--add` undoes that");
+            warn(&format!(
+                "{node} is unknown, and is removed anyway; `--add` undoes that"
+            ));
         }
         if let Some(member) = members
             .iter()
@@ -352,7 +355,9 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
             client = other;
         }
         if client.status().await?.me.node == node {
-            eprintln!("quorate: {node} may not learn of its own removal; check on another node");
+            warn(&format!(
+                "{node} may not learn of its own removal; check on another node"
+            ));
         }
         let index = decide(&client, control::Command::RemoveNode { node }).await?;
         // The voters of a status may be uncommitted. A learner's role and a leave are not.
@@ -466,6 +471,10 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     }
     // If this fails, nothing has changed yet.
     let itself = options.target.connect_to([member.address]).await?;
+    let found = itself.status().await?.me.node;
+    if found != drained {
+        return Err(format!("{found} answers at the address of {drained}").into());
+    }
     let keeps_draining =
         "keeps draining until it restarts: repeat the command, or end the drain with `--end`";
     let in_doubt = |error: Box<dyn std::error::Error>| {

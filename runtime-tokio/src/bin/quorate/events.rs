@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::cluster::{Target, catch_up, cluster, decide, duration, members_of, node};
+use crate::log::warn;
 use crate::output::{Format, Report, Result};
 
 /// How often a node is polled for events.
@@ -64,7 +65,7 @@ pub(crate) async fn events(options: &Events, format: Format) -> Result<Report> {
             Ok(cluster) => cluster,
             Err(error) if options.follow => {
                 if !has_failed {
-                    eprintln!("{error}");
+                    warn(&error.to_string());
                 }
                 has_failed = true;
                 sleep(INTERVAL).await;

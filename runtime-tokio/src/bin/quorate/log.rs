@@ -60,6 +60,11 @@ pub(crate) fn say(mut to: Log, line: &str) {
     let _never_fails = to.write_all(format!("{line}\n").as_bytes());
 }
 
+/// Writes a warning of a command. Unlike `eprintln!`, it does not panic if stderr is closed.
+pub(crate) fn warn(text: &str) {
+    let _nowhere_to_report = writeln!(io::stderr(), "quorate: {text}");
+}
+
 /// Writes the error that ends the process. An agent must end even if nobody reads it.
 pub(crate) fn say_last(line: String) {
     let (written, confirmed) = mpsc::channel();
