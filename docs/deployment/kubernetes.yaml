@@ -25,6 +25,16 @@ spec:
   ports:
     - { name: nodes, port: 7000 }
 ---
+# For a `Client`, which keeps the addresses that it was given: this one outlasts the pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: db-clients
+spec:
+  selector: { app: db }
+  ports:
+    - { name: nodes, port: 7000 }
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -57,7 +57,8 @@ settings! {
     /// Settings of voter management.
     pub struct Config in "voter_management" {
         /// The number of voters, if there are enough nodes; odd. With 0 the voters change only when
-        /// a host asks for it; a voter that leaves is then not replaced.
+        /// a host asks for it; a voter that leaves is then not replaced. Lowering it demotes no
+        /// voter: use `quorate voters --remove`.
         target: usize = 5; 0 => VOTERS_MAX;
         /// A voter that is dead or being rebuilt for this long is replaced. Shorter moves votes at
         /// each restart; longer delays the return to full fault tolerance.

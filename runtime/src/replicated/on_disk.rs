@@ -75,6 +75,10 @@ pub trait StateOnDisk: StateMachine {
     /// Replaces the state with the contents of a snapshot. All applied commands are committed
     /// before this call, and a call to `commit` follows it.
     ///
+    /// Data and index must agree at all times, or entries are applied twice or never. So a crash
+    /// or an error before that `commit` returns must leave the old state with its index, the whole
+    /// snapshot with the index that was committed in it, or an empty state with the index 0.
+    ///
     /// # Errors
     /// An error halts the state on this node.
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()>;

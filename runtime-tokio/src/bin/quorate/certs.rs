@@ -168,7 +168,8 @@ fn new(out: &Path, cluster: &ClusterId, nodes: u64, days: u32) -> Result<String>
     ))
 }
 
-const JOINS: &str = "# This node joins a cluster: it does not bootstrap one.\n";
+const JOINS: &str = "# This node joins a cluster: it does not bootstrap one.\n\
+                     # If the other nodes revoke certificates, copy their table [identity] here.\n";
 
 fn add(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     let authority = Authority::load(out)?;

@@ -115,8 +115,9 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
     let (node, index, home) = (best.node, best.index, home.display());
     writeln!(
         text,
-        "Done. First check that no state on disk of {node} is beyond entry {index} \
-         ({STATE_AHEAD}). Then start {node} with the home {home}. {OTHERS}"
+        "Done. First move away the states on disk that never had more than 16 MiB, and check that \
+         no state on disk of {node} is beyond entry {index} ({STATE_AHEAD}). Then start {node} \
+         with the home {home}. {OTHERS}"
     )?;
     Ok(text)
 }

@@ -203,7 +203,7 @@ function drawRoles() {
     html(row, "td", {}, role.name);
     html(row, "td", {}, nodeName(role.holder));
     const why = role.holder === null ? "released" : "granted";
-    html(row, "td", {}, `${why} by entry ${role.epoch}`);
+    html(row, "td", {}, `${why} at epoch ${role.epoch}`);
   }
   if (cluster.roles.length === 0) {
     html(html(rows, "tr"), "td", { colSpan: 3 }, "no role was granted yet");
