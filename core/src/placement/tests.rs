@@ -1775,6 +1775,9 @@ fn advice_with_unsteady_learner(
     has_quorum: impl Fn(u64) -> bool,
 ) -> Vec<u64> {
     let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
+    for voter in [2, 3] {
+        fixture.set_member(peer(voter, 1), MemberState::Alive, |_| {});
+    }
     for node in direct {
         fixture.owners.direct.insert(NodeId(*node), ());
     }
