@@ -80,6 +80,8 @@ pub struct Routes<H> {
     tables: Arc<Tables>,
     /// One for each set of nodes in `tables`.
     groups: Vec<Group>,
+    /// Under [`Strategy::LocalityAware`]: how many nodes each zone of this data centre has.
+    senders: BTreeMap<Option<Zone>, u64>,
 }
 
 #[derive(Debug)]
@@ -189,6 +191,7 @@ impl<H> Routes<H> {
             any: Group::default(),
             tables: Arc::default(),
             groups: Vec::new(),
+            senders: BTreeMap::new(),
         }
     }
 
@@ -256,6 +259,18 @@ impl<H> Routes<H> {
             snapshot,
             ..Routes::new(self.viewpoint.clone(), self.began)
         };
+        if strategy == Strategy::LocalityAware {
+            let (targets, own) = (
+                routes.snapshot.targets(),
+                self.viewpoint.datacenters.first(),
+            );
+            for target in targets
+                .iter()
+                .filter(|it| it.offer.datacenter.as_ref() == own)
+            {
+                *routes.senders.entry(target.zone.clone()).or_default() += 1;
+            }
+        }
         routes.any = routes.group(0..routes.nodes.len());
         let sets = routes.tables.sets();
         routes.groups = sets.map(|it| routes.group(it.iter().copied())).collect();
@@ -374,13 +389,9 @@ impl<H> Routes<H> {
     fn by_zone(&self, indices: &[usize]) -> Schedule {
         const WHOLE: u64 = 10_000;
         let targets = self.snapshot.targets();
-        let own = self.viewpoint.datacenters.first();
-        let is_sender = |target: &&Target| target.offer.datacenter.as_ref() == own;
         // For each zone: its capacity, and how many of its nodes send requests.
-        let mut zones: BTreeMap<&Option<Zone>, (u64, u64)> = BTreeMap::new();
-        for target in targets.iter().filter(is_sender) {
-            zones.entry(&target.zone).or_default().1 += 1;
-        }
+        let senders = self.senders.iter().map(|(zone, count)| (zone, (0, *count)));
+        let mut zones: BTreeMap<&Option<Zone>, (u64, u64)> = senders.collect();
         for &index in indices {
             zones.entry(&targets[index].zone).or_default().0 += self.capacity(index);
         }

@@ -8,10 +8,11 @@
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use super::Snapshot;
 use super::offer::{is_prefix, lookup};
+use super::{Snapshot, Target};
 use crate::id::{Epoch, RoleName};
 
 /// A router remembers at most this many tables of nodes that are gone.
@@ -62,8 +63,12 @@ impl Tables {
     /// Whether two snapshots have the same index.
     pub(super) fn are_same(one: &Snapshot, other: &Snapshot) -> bool {
         let mut pairs = one.targets().iter().zip(other.targets());
+        let is_same = |(one, other): (&Target, &Target)| {
+            let is_shared = Arc::ptr_eq(&one.offer, &other.offer);
+            one.peer == other.peer && (is_shared || one.offer.tables == other.offer.tables)
+        };
         one.targets().len() == other.targets().len()
-            && pairs.all(|(one, other)| one.peer == other.peer && one.offer == other.offer)
+            && pairs.all(is_same)
             && one.roles() == other.roles()
     }
 
@@ -199,7 +204,7 @@ mod tests {
     use alloc::format;
 
     use super::*;
-    use crate::balance::{Offer, Target};
+    use crate::balance::Offer;
     use crate::control::Strategy;
     use crate::id::{NodeId, Peer};
 

@@ -262,6 +262,13 @@ impl<'a> Plan<'a> {
         }
         if let (Some(owner), Some(_draining), Some(bucket)) = (owner, backup, bucket) {
             let target = bucket.target;
+            // This spares each bucket that is on its way a scan of all members.
+            if target
+                .and_then(|it| self.member(it.peer))
+                .is_some_and(|it| self.is_healthy(it))
+            {
+                return None;
+            }
             // A suspect refutes and can be the target, or it dies and the backup may be needed.
             let is_suspect = |it: &Member| it.state == State::Suspect && !it.is_witness;
             if let Some(best) = self.candidate(number, AS_BACKUP, Some(owner)) {
