@@ -590,6 +590,10 @@ impl Sessions {
     /// Stores and confirms a copy of the epoch in force (I2). One of a later epoch waits for it.
     fn on_copy(&mut self, cx: &mut Context, copy: ReceivedCopy) {
         let (from, epoch, session, stamp) = (copy.from, copy.epoch, copy.session, copy.stamp);
+        // A forged stamp of a later epoch would outrank the changes of all later owners.
+        if stamp.epoch > epoch {
+            return;
+        }
         let bucket = self.bucket(session.bucket());
         if bucket.is_none_or(|it| it.epoch < epoch) {
             self.early.push(copy);

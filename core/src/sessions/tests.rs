@@ -761,6 +761,28 @@ fn early_copies_keep_their_order() {
 }
 
 #[test]
+fn forged_stamp_does_not_outrank_the_saves_of_a_later_owner() {
+    let (mut cluster, host) = (Cluster::new(), holder(3, 1));
+    let record = Some(cluster.held(3, host, Request::Open));
+    let message = Message::Copy {
+        epoch: cluster.log.buckets().get(0).unwrap().epoch,
+        session: SESSION,
+        stamp: Stamp {
+            epoch: Epoch(u64::MAX),
+            change: 0,
+        },
+        record,
+    };
+    let from = NodeId(1);
+    cluster.step(2, Input::Received { from, message });
+    cluster.place(2, Some(4));
+    cluster.run();
+    assert_eq!(cluster.answer_to(3, host, save(1, "5")), Answer::Saved);
+    cluster.place(4, None);
+    assert_eq!(cluster.held(3, holder(3, 2), Request::Resume).sequence, 1);
+}
+
+#[test]
 fn forged_early_copies_are_bounded_and_keep_no_others_out() {
     let longest = early::EARLY_BYTES_MAX / STATE_BYTES_MAX;
     for (bytes, kept) in [
