@@ -59,6 +59,10 @@ enum Phase {
 }
 
 impl Known {
+    fn is_of_another(&self, node: NodeId) -> bool {
+        self.coordinator.is_some_and(|it| it.node != node)
+    }
+
     fn new(began: Time, coordinator: Option<Peer>, is_alone: bool, phase: Phase) -> Known {
         Known {
             began,
@@ -177,6 +181,11 @@ impl Participant {
         }
         let is_full = self.is_full_for(coordinator.node);
         let vote = match self.known.get_mut(&transaction) {
+            // A member that lies can use an id before its epoch is opened.
+            Some(known) if known.is_of_another(coordinator.node) && !operations.is_empty() => {
+                let why = "another node has used its id there".into();
+                Vote::No { why }
+            }
             Some(known) if known.coordinator != Some(coordinator) => return,
             Some(known) => match &mut known.phase {
                 // A vote was lost, or others are missing. The coordinator is alive, and will
@@ -310,12 +319,13 @@ impl Participant {
         if !self.is_recovered {
             return;
         }
-        let Some(known) = self.known.get_mut(&transaction) else {
-            // It was finished before, and the confirmation was lost.
+        let known = self.known.get_mut(&transaction);
+        let Some(known) = known.filter(|it| !it.is_of_another(from)) else {
+            // It was never prepared, or it is finished and the confirmation was lost.
             return cx.send(from, Message::Finished { transaction });
         };
         // After a restart this node does not know the coordinator, and asks the log.
-        if known.coordinator.is_none_or(|it| it.node != from) {
+        if known.coordinator.is_none() {
             return;
         }
         match known.phase {

@@ -1220,3 +1220,31 @@ fn hold_back(cluster: &mut Cluster, uplinks: &mut [VecDeque<(Peer, NodeId, Messa
         }
     }
 }
+
+#[test]
+fn transaction_aborts_if_another_node_has_used_its_id_at_a_participant() {
+    for operations in [&[(2, YES)][..], &[(1, YES), (2, YES)]] {
+        let mut cluster = Cluster::new(3);
+        let (epoch, number) = (Epoch(1), 0);
+        let message = Message::Prepare {
+            transaction: TransactionId { epoch, number },
+            coordinator: peer(3, u64::MAX),
+            boot: 1,
+            operations: vec![Payload::copy_from(NO)],
+            is_alone: true,
+        };
+        let from = NodeId(3);
+        cluster.step(1, Input::Received { from, message });
+        cluster.messages.clear();
+        cluster.begin(1, operations);
+        cluster.run();
+        let outcomes = &cluster.outcomes[..];
+        assert!(
+            matches!(outcomes, [Outcome::Aborted { .. }]),
+            "{outcomes:?}"
+        );
+        cluster.settle();
+        let retransmission = cluster.hosts[0].machine.deadline();
+        assert_eq!(retransmission, None, "the abort is confirmed");
+    }
+}
