@@ -332,3 +332,28 @@ fn learner_has_few_settle_commands_in_the_log_at_a_time() {
     let appended = cluster.node(leader).view().raft().last_index().0 - last.0;
     assert_eq!(appended, 32);
 }
+
+#[test]
+fn learner_cannot_fill_the_reserve_of_the_backlog() {
+    let mut cluster = formed_cluster(1);
+    let leader = cluster.leader().expect("it is formed");
+    (1..=VOTERS).for_each(|voter| cluster.hang_disk(voter));
+    let last = |cluster: &Cluster| cluster.node(leader).view().raft().last_index().0;
+    let (before, bound) = (last(&cluster), raft::Config::LAN.uncommitted_max as u64);
+    for client in 1..=2 * bound {
+        let envelope = Envelope {
+            client: ClientId(client),
+            request: RequestId(1),
+            command: control::Command::Sessions(control::SessionCommand::Start),
+        };
+        let envelope = envelope.into();
+        let forward = control::Message::Forward(Forward { envelope });
+        cluster.forge(HOSTILE, leader, Message::Control(forward));
+    }
+    cluster.run_for(2);
+    assert_eq!(last(&cluster) - before, bound * 3 / 2);
+    let node = NodeId(HOSTILE);
+    let (request, command) = (None, control::Command::RemoveNode { node });
+    cluster.command(leader, Command::Propose { request, command });
+    assert_eq!(last(&cluster) - before, bound * 3 / 2 + 1);
+}

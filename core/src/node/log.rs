@@ -308,11 +308,15 @@ impl Node {
             return Some(refused);
         }
         let (me, state) = (self.me.node, self.control.state());
-        let is_allowed = by == me
-            || self.raft.is_voter_in_log(by)
+        let is_voter = by == me || self.raft.is_voter_in_log(by);
+        let is_allowed = is_voter
             || control::may_use(by, envelope.client) && control::may_propose(by, command, state);
         if !is_allowed {
             return Some(Refused::NeedsVoter { leader: me });
+        }
+        // Internal commands may double the backlog. Half of that reserve is for the voters alone.
+        if !is_voter && command.is_internal() && !self.raft.fits_backlog(len, 1) {
+            return Some(Refused::Backlog);
         }
         let is_own_settle = |command: &Command| {
             let Command::Transactions(TransactionCommand::Settle { epoch, .. }) = command else {

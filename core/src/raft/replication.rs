@@ -821,16 +821,21 @@ impl Raft {
         if !matches!(&self.state, RaftState::Leader(state) if state.transfer.is_none()) {
             return Err(Rejection::NotLeading);
         }
-        let times = if is_internal { 2 } else { 1 };
-        let entries_max = self.config.uncommitted_max.saturating_mul(times);
-        let bytes_max = self.config.uncommitted_bytes_max.saturating_mul(times);
-        let entries = self.log.last_index().0 - self.commit.0;
-        let bytes = log::size_of_data(bytes).saturating_add(self.uncommitted_bytes);
-        let fits = usize::try_from(entries).is_ok_and(|n| n < entries_max) && bytes <= bytes_max;
-        match entries == 0 || fits {
+        match self.fits_backlog(bytes, if is_internal { 2 } else { 0 }) {
             true => Ok(()),
             false => Err(Rejection::Backlog),
         }
+    }
+
+    /// Whether an entry of this size fits into the backlog, with 0, 1 or 2 halves of the reserve
+    /// for internal proposals.
+    pub(crate) fn fits_backlog(&self, bytes: usize, halves: usize) -> bool {
+        let limit = |bound: usize| bound + (bound * halves).div_ceil(2);
+        let entries = self.log.last_index().0 - self.commit.0;
+        let bytes = log::size_of_data(bytes).saturating_add(self.uncommitted_bytes);
+        entries == 0
+            || usize::try_from(entries).is_ok_and(|n| n < limit(self.config.uncommitted_max))
+                && bytes <= limit(self.config.uncommitted_bytes_max)
     }
 }
 
