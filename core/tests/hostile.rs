@@ -8,8 +8,10 @@ use quorate_core::control::{
     self, Effect, Envelope, Forward, MachineCommand, MachineOperation, Refused, TransactionCommand,
 };
 use quorate_core::id::{
-    ClientId, Epoch, LogIndex, MachineName, NodeId, Peer, RequestId, Term, Ticket,
+    CLOCK_BOOT_MAX, ClientId, Epoch, Incarnation, LogIndex, MachineName, NodeId, Peer, RequestId,
+    Term, Ticket,
 };
+use quorate_core::membership;
 use quorate_core::node::{Answer, Command};
 use quorate_core::payload::Payload;
 use quorate_core::raft::{self, Entry};
@@ -356,4 +358,36 @@ fn learner_cannot_fill_the_reserve_of_the_backlog() {
     let (request, command) = (None, control::Command::RemoveNode { node });
     cluster.command(leader, Command::Propose { request, command });
     assert_eq!(last(&cluster) - before, bound * 3 / 2 + 1);
+}
+
+#[test]
+fn node_recovers_by_a_restart_from_the_highest_boot_that_can_be_forged() {
+    let mut cluster = formed_cluster(1);
+    let node = NodeId(LEARNER);
+    cluster.kill(LEARNER);
+    cluster.run_for(1_000);
+    let update = membership::Update {
+        node,
+        incarnation: Incarnation::of_boot(CLOCK_BOOT_MAX),
+        state: membership::State::Left,
+        address: address(LEARNER),
+        zone: None,
+        is_witness: false,
+        levels: cluster.build,
+        evidence: None,
+    };
+    let updates = vec![update];
+    let lie = Message::Membership(membership::Message::Gossip(membership::Gossip { updates }));
+    (1..=VOTERS).for_each(|to| cluster.forge(HOSTILE, to, lie.clone()));
+    cluster.run_for(1_000);
+    for is_known in [false, true] {
+        cluster.kill(LEARNER);
+        cluster.start(LEARNER);
+        let seeds = vec![address(1)];
+        cluster.command(LEARNER, Command::Join { seeds });
+        cluster.run_for(10_000);
+        let known = cluster.node(1).view().membership().member(node);
+        let live = known.filter(|it| it.state.is_live()).map(|it| it.peer());
+        assert_eq!(live == Some(cluster.node(LEARNER).view().me()), is_known);
+    }
 }

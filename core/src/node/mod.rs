@@ -501,11 +501,11 @@ impl Node {
 
     /// Membership adopts a later boot of this node if the others remember one, as after a start
     /// with a wrong clock. Roles and sessions then go to a boot that does not run. This persists
-    /// the adopted boot, so that the next start takes a higher one. It skips boots near
-    /// `CLOCK_BOOT_MAX`: they may be forged, and the others would distrust the next one.
+    /// the adopted boot, so that the next start takes a higher one. It skips boots far beyond
+    /// `CLOCK_BOOT_MAX`, which only many lies add up to: the next start corrects those.
     fn record_boot_after(&mut self, before: u64) {
         let boot = self.membership.incarnation().boot();
-        if before < boot && boot <= CLOCK_BOOT_MAX - u64::from(u32::MAX) {
+        if before < boot && boot <= CLOCK_BOOT_MAX + u64::from(u32::MAX) {
             self.persist(Record::Boot { boot });
         }
     }
