@@ -561,7 +561,10 @@ impl Gossip {
         for (owner, version) in theirs {
             let state = self.states.get(&owner.node).filter(|it| it.owner == owner);
             let own_version = state.map_or(0, |state| state.version);
-            if let Some(state) = state.filter(|state| version < state.version) {
+            if from == owner.node && own_version.saturating_sub(version) > VERSION_LEAP_MAX {
+                // This node's copy is forged.
+                behind.entry(from).or_default().insert(owner, 0);
+            } else if let Some(state) = state.filter(|state| version < state.version) {
                 let update = state.since(version);
                 bytes += update.state.bytes();
                 if bytes > STATE_BYTES_MAX {
@@ -611,7 +614,9 @@ impl Gossip {
             let version = held.map_or(0, |it| it.version);
             // The owner's whole state also replaces what others forged under the same version.
             let is_whole = from == owner.node && update.since == 0;
-            let is_whole = is_whole && update.state.version >= version;
+            // So it does if lies have added up to a version that it cannot write above soon.
+            let is_forged = version.saturating_sub(update.state.version) > VERSION_LEAP_MAX;
+            let is_whole = is_whole && (update.state.version >= version || is_forged);
             let mut copy = match held {
                 Some(held) if !is_whole => held.clone(),
                 Some(_) | None => NodeState::new(owner),

@@ -600,6 +600,21 @@ fn forged_state_is_dropped_once_its_owner_is_connected() {
 }
 
 #[test]
+fn lies_that_add_up_to_a_distant_version_end_at_a_comparison_with_the_owner() {
+    let mut cluster = Cluster::of(3);
+    assert_eq!(cluster.set(2, "load", "low"), Ok(1));
+    cluster.run(ROUND);
+    for nth in 1..=1000 {
+        let forged = update(peer(2, 1), nth * VERSION_LEAP_MAX, "load", "high");
+        cluster.receive(1, 3, updates([forged].into()));
+    }
+    assert_eq!(cluster.read(1, 2, "load"), Some("high".into()));
+    cluster.run(Duration::from_secs(60));
+    assert_eq!(cluster.read(1, 2, "load"), Some("low".into()));
+    assert!(cluster.agrees());
+}
+
+#[test]
 fn silent_owners_are_asked_once_between_two_digests() {
     let mut cluster = Cluster::of(3);
     cluster.connect();
