@@ -111,15 +111,14 @@ impl Tables {
             offer.is_some_and(|it| it.tables.values().flatten().any(|it| it == role))
         };
         self.lost = tables
+            .filter(|(_, role)| snapshot.roles().contains_key(*role))
             .filter(|(name, role)| !self.rows.contains_key(*name) && !is_served(role))
             .take(LOST_MAX)
             .map(|(name, role)| (name.clone(), role.clone()))
             .collect();
         // If a live `prefix*` matches it, its writes would go to the holder of another role.
         for (name, role) in &self.lost {
-            if snapshot.roles().contains_key(role)
-                && let Some(mut table) = self.get(name).cloned()
-            {
+            if let Some(mut table) = self.get(name).cloned() {
                 table.owner = Owner::Missing(role.clone());
                 self.rows.insert(name.clone(), table);
             }

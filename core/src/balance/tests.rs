@@ -1364,6 +1364,18 @@ fn requests_for_a_dead_shard_do_not_go_to_another_shard() {
 }
 
 #[test]
+fn tables_of_a_role_that_does_not_exist_are_forgotten_with_their_node() {
+    let mut table = Table::of(2);
+    table.learn([
+        offered(1, [has(Some("a"), &["orders"])]),
+        granted("a", 1, 5),
+    ]);
+    table.learn([offered(2, [has(Some("misspelt"), &["*"])])]);
+    table.learn([gone(peer(2))]);
+    assert_eq!(table.picked(&Request::read("pg_class"), 0), Ok(1));
+}
+
+#[test]
 fn writes_for_a_dead_shard_do_not_go_to_the_owner_of_a_wildcard() {
     for name in ["users", "us*"] {
         let mut table = Table::of(2);
