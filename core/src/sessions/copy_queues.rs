@@ -1,4 +1,5 @@
-//! Paces the copies that an owner sends to its new backups and targets.
+//! Paces the copies that an owner sends to its new backups and targets, and the ends of idle
+//! sessions.
 //!
 //! Each receiver has a queue, and an equal share of the copies that may be in flight. So a node
 //! that confirms nothing holds up only the buckets that it receives. Copies of fresh changes do not

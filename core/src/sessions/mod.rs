@@ -90,6 +90,10 @@ const MOVE_BATCH: Duration = Duration::from_millis(20);
 const SWITCHOVER_AGAIN: Duration = Duration::from_secs(1);
 /// The interval of the scan for idle sessions.
 const IDLE_SCAN: Duration = Duration::from_secs(60);
+/// One scan ends at most this many sessions, so that a burst of them does not stall the others.
+const IDLE_ENDED_MAX: usize = 2048;
+/// The scan then continues after this long.
+const IDLE_SCAN_AGAIN: Duration = Duration::from_millis(100);
 
 /// What a host asks the owner to do with a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -861,21 +865,25 @@ impl Sessions {
 
     /// Ends the owned sessions that were unused for [`IDLE`].
     fn end_idle(&mut self, cx: &mut Context) {
-        let mut idle = Vec::new();
-        for (number, bucket) in self.owned() {
+        let idle = self.owned().flat_map(|(number, bucket)| {
             let all = self.stored(*number);
             let expired = all.filter(|(_, stored)| cx.now >= stored.changed_at + IDLE);
-            idle.extend(expired.map(|(session, _)| (*session, *bucket)));
-        }
+            expired.map(|(session, _)| (*session, *bucket))
+        });
+        let idle = Vec::from_iter(idle.take(IDLE_ENDED_MAX));
+        let has_more = idle.len() == IDLE_ENDED_MAX;
         for (session, bucket) in idle {
             self.store(session).remove(session);
             if bucket.backup.is_some() {
                 self.copies.entry(session).or_default().stamp = self.next_stamp(bucket);
                 self.changes += 1;
-                self.send_copy(cx, session);
+                self.queue_copy(session);
             }
         }
-        if self.held.values().any(|store| !store.records.is_empty()) {
+        self.send_queued(cx);
+        if has_more {
+            self.idle_scan.set(cx.now + IDLE_SCAN_AGAIN);
+        } else if self.held.values().any(|store| !store.records.is_empty()) {
             self.idle_scan.set(cx.now + IDLE_SCAN);
         }
     }

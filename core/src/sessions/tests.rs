@@ -866,6 +866,19 @@ fn busy_cluster(quiet: usize) -> Cluster {
 }
 
 #[test]
+fn sessions_that_expire_together_end_at_the_pace_of_their_backup() {
+    let mut cluster = busy_cluster(3000);
+    cluster.run();
+    cluster.now = cluster.now + IDLE + IDLE_SCAN;
+    cluster.step(1, Input::Tick);
+    assert!(cluster.messages.len() <= COPIES_MAX);
+    assert_eq!(cluster.nodes[&1].stored(0).len(), 3000 - IDLE_ENDED_MAX);
+    cluster.run();
+    cluster.tick(100);
+    assert_eq!(cluster.nodes[&2].stored(0).len(), 0);
+}
+
+#[test]
 fn fresh_changes_do_not_starve_the_copies_for_a_new_backup() {
     let mut cluster = busy_cluster(COPIES_MAX + 10);
     cluster.messages.clear();

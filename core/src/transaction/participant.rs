@@ -179,7 +179,8 @@ impl Participant {
         if self.gone.get(&coordinator.node) == Some(&coordinator) {
             self.gone.remove(&coordinator.node);
         }
-        let is_full = self.is_full_for(coordinator.node);
+        // The check scans all transactions, and most `Prepare`s are retransmissions by then.
+        let is_full = !self.known.contains_key(&transaction) && self.is_full_for(coordinator.node);
         let vote = match self.known.get_mut(&transaction) {
             // A member that lies can use an id before its epoch is opened.
             Some(known) if known.is_of_another(coordinator.node) && !operations.is_empty() => {
