@@ -35,6 +35,9 @@ const RECEIVED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The minimum cost of a message in bytes, so that one node fills at most half of the queue.
 const COST_MIN: usize = 2 * RECEIVED_BYTES_MAX / RECEIVED_MAX;
 
+/// Buckets that are placed in one step. Each may have thousands of sessions to queue for copying.
+const PLACED_PER_STEP: usize = 8;
+
 /// A transaction that takes longer at the host degrades the health of its node.
 const UNFINISHED_MAX: Duration = Duration::from_secs(30);
 
@@ -220,8 +223,10 @@ impl Services {
             self.tell(ServiceEvent::Transactions(transaction::Input::Gone(*peer)));
         }
         if let Notice::SessionsPlaced(buckets) = notice {
-            let placed = sessions::Input::Placed(buckets.clone());
-            self.tell(ServiceEvent::Sessions(placed));
+            for buckets in buckets.chunks(PLACED_PER_STEP) {
+                let placed = sessions::Input::Placed(buckets.to_vec());
+                self.tell(ServiceEvent::Sessions(placed));
+            }
         }
         if let Notice::Coordinators(opened) = notice {
             let opened = transaction::Input::Coordinators(opened.clone());

@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use async_channel::Sender;
-use futures_lite::future::{or, yield_now};
+use futures_lite::future::or;
 use quorate_core::control::transactions::Decision;
 use quorate_core::control::{
     Command as Logged, Effect, Outcome, TransactionCommand, TransactionEffect, TransactionId,
@@ -31,9 +31,12 @@ use crate::participant::AnyParticipant;
 use crate::replicated::transfer;
 use crate::replicated::transfer::messages::STATES;
 use crate::runtime::Runtime;
+use crate::yielding::yield_now;
 
 /// Events stepped before the task lets others run.
 const ROUND: usize = 256;
+/// A round also ends after this time, since the driver may share the task's thread.
+const ROUND_TIME_MAX: Duration = Duration::from_millis(2);
 /// A node without a connection is dialled at most this often.
 const DIAL_AGAIN: Duration = Duration::from_secs(1);
 /// A host that failed to answer about transactions, or to finish one, is asked again after this
@@ -86,13 +89,17 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
         let Some(first) = context.tasks.until_stopped(next).await.flatten() else {
             break;
         };
+        let end = context.runtime.now() + ROUND_TIME_MAX;
         for event in first.into_iter().chain(inbox.waiting()).take(ROUND) {
             task.take(event);
+            if context.runtime.now() >= end {
+                break;
+            }
         }
         task.tick();
         // Yield explicitly: receiving from a non-empty queue never does.
         if !inbox.is_empty() {
-            yield_now().await;
+            yield_now::<S>().await;
         }
     }
     let sessions = services.sessions(context.runtime.now());
