@@ -149,12 +149,7 @@ impl Raft {
     }
 
     fn needs_consent(&self) -> bool {
-        // An initial voter may have lost its vote while it was down, and still have its old log.
-        let is_unknown = self
-            .bootstrap
-            .as_ref()
-            .is_some_and(|it| it.unknown_to.is_some());
-        (self.had_vote() || is_unknown && self.voters.contains(self.me)) && !self.rebuilds_itself
+        self.had_vote() && !self.rebuilds_itself
     }
 
     /// Whether this node may request its demotion: a cluster runs that does not know its new log,
@@ -260,7 +255,10 @@ impl Raft {
         } else if reply.own.is_none() {
             bootstrap.known_to.remove(&from);
             bootstrap.unknown_to = Some(from);
-            bootstrap.has_vote |= reply.has_vote;
+            // An initial voter may have lost its vote while it was down, and still have its old
+            // log on a disk that is not mounted. So it needs consent like a voter.
+            let must_ask = !self.rebuilds_itself && self.voters.contains(self.me);
+            bootstrap.has_vote |= reply.has_vote || must_ask;
             if let Some(leader) = self.leader {
                 self.request_demotion(leader);
             }

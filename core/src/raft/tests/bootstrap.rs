@@ -260,8 +260,16 @@ fn initial_voter_that_has_lost_its_vote_also_waits_when_rebuild_is_off() {
         own,
         has_vote,
     };
-    receive(&mut raft, 10, 2, Message::NewLogReply(reply));
+    receive(&mut raft, 10, 1, Message::NewLogReply(reply));
     assert_eq!(raft.waiting(), Some(Waiting::Consent));
+    // It still waits when the node that answered is gone, and a leader has long been known.
+    let (node, dead) = (n(1), true);
+    do_step(&mut raft, 20, Input::PeerDown { node, dead });
+    for millis in (1..=20).map(|secs| secs * 1000) {
+        let mut out = receive(&mut raft, millis, 2, append(4, (0, 0), 0, &[4]));
+        out.extend(do_step(&mut raft, millis, Input::Tick));
+        assert!(!out.contains(&Output::DemotionNeeded { token: 5 }));
+    }
 }
 
 #[test]
