@@ -142,9 +142,9 @@ struct Inbox {
 
 impl Inbox {
     /// Takes the events that wait. The two queues take turns, so that a flood of calls does not
-    /// starve the answers to them.
+    /// starve the answers to them. Messages begin, because calls come first between rounds.
     fn waiting(&self) -> impl Iterator<Item = ServiceEvent> {
-        let mut queues = [&self.received, &self.own];
+        let mut queues = [&self.own, &self.received];
         std::iter::from_fn(move || {
             queues.reverse();
             queues.iter().find_map(|queue| queue.try_recv().ok())

@@ -90,7 +90,8 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
             break;
         };
         let end = context.runtime.now() + ROUND_TIME_MAX;
-        for event in first.into_iter().chain(inbox.waiting()).take(ROUND) {
+        first.into_iter().for_each(|event| task.take(event));
+        for event in inbox.waiting().take(ROUND) {
             task.take(event);
             if context.runtime.now() >= end {
                 break;
