@@ -28,11 +28,8 @@ fuzz_target!(|input: Input<'_>| {
         if end.is_closed() {
             return;
         }
-        // Drain its replies, up to 64 records.
-        for _ in 0..64 {
-            if end.record().is_empty() {
-                break;
-            }
-        }
+        // Each record answers some input, so the output must end.
+        let has_ended = (0..64 + piece.len()).any(|_| end.record().is_empty());
+        assert!(has_ended, "it sends without end");
     }
 });
