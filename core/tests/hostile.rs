@@ -391,3 +391,15 @@ fn node_recovers_by_a_restart_from_the_highest_boot_that_can_be_forged() {
         assert_eq!(live == Some(cluster.node(LEARNER).view().me()), is_known);
     }
 }
+
+/// The member has piped each voter's dial to the leader, and drops all bytes after the handshake.
+#[test]
+fn connections_that_carry_nothing_do_not_depose_the_leader() {
+    let mut cluster = formed_cluster(1);
+    let leader = cluster.leader().expect("it is formed");
+    for voter in (1..=VOTERS).filter(|it| *it != leader) {
+        cluster.accept_dead_link(voter, leader);
+    }
+    cluster.run_for(2_000);
+    assert_eq!(cluster.leader(), Some(leader));
+}

@@ -221,12 +221,14 @@ impl Node {
         self.buffers.raft = out;
     }
 
-    /// Sends over the connection in use. Without one, `links` dials and keeps the message.
+    /// Sends over the connection in use. Without one, or if a copy is needed, `links` does it.
     #[inline]
     fn send_now(&mut self, to: NodeId, message: Message, next: &mut Vec<Work>) {
         match self.links.active(to) {
-            Some(link) => self.out.push(Action::send(link, to, message)),
-            None => next.push(send(to, message)),
+            Some(link) if !self.links.has_previous(to) => {
+                self.out.push(Action::send(link, to, message));
+            }
+            Some(_) | None => next.push(send(to, message)),
         }
     }
 

@@ -14,6 +14,10 @@
 //! * I2: at most one dial per address is under way.
 //! * I3: an outbox holds at most [`OUTBOX_MAX`] messages per node. A message that is older than
 //!   [`OUTBOX_AGE`] is never sent.
+//! * I4: a handshake alone does not take the messages away from an established direct connection. A
+//!   member that is dialled can pipe the bytes to a third node, and drop them after the handshake.
+//!   So a dial of another address does not replace it, and the end that accepts a connection sends
+//!   over both until the dialler has used the new one.
 //!
 //! A rejection clears the address of the node, or each message to it would dial it again. Only an
 //! explicit `Dial` reaches it then.
@@ -45,6 +49,8 @@ pub const OUTBOX_AGE: Duration = Duration::from_secs(1);
 /// With up to this many other nodes, each member is dialled when it appears. With more, only the
 /// voters are, and the rest when first needed.
 pub(super) const MESH_MAX: usize = 64;
+/// A younger connection may still be replaced by a dial that has crossed it (I1, I4).
+const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
@@ -83,6 +89,8 @@ pub(super) enum Input {
     Up(Arrival),
     /// A connection is gone.
     Down { link: LinkId },
+    /// A message has arrived from a node that has a previous connection.
+    Used { node: NodeId, link: LinkId },
     /// A dial got no answer, or was refused.
     DialFailed {
         address: SocketAddr,
@@ -135,6 +143,11 @@ struct Route {
 struct Connections {
     active: Option<Arrival>,
     spare: Option<Arrival>,
+    /// The established connection that `active` has replaced, until a message arrives over
+    /// `active`. It gets a copy of each message (I4).
+    previous: Option<Arrival>,
+    /// From this time on, the connection counts as established (I4).
+    established_at: Time,
     /// The node is no longer a member: the route goes with its last connection.
     is_gone: bool,
     backoff: Duration,
@@ -195,6 +208,7 @@ impl Links {
             Input::Up(arrival) => self.on_up(now, arrival, out),
             Input::VotersChanged => self.on_voters_changed(now, voters, out),
             Input::Down { link } => self.on_down(link, voters, out),
+            Input::Used { node, link } => self.on_used(node, link, out),
             Input::DialFailed {
                 address,
                 is_refused,
@@ -241,12 +255,19 @@ impl Links {
         Some(self.connections(node)?.active?.link)
     }
 
+    /// Whether the messages for a node also go over its previous connection (I4).
+    #[inline]
+    pub(super) fn has_previous(&self, node: NodeId) -> bool {
+        self.connections(node)
+            .is_some_and(|it| it.previous.is_some())
+    }
+
     /// The process at the other end of the connection in use to a node.
     pub(super) fn process(&self, node: NodeId) -> Option<u64> {
         Some(self.connections(node)?.active?.process)
     }
 
-    /// The connection in use to a node, and the spare one.
+    /// All connections to a node.
     pub(super) fn all_of(&self, node: NodeId) -> impl Iterator<Item = LinkId> {
         self.arrivals(node).map(|it| it.link)
     }
@@ -267,10 +288,12 @@ impl Links {
         self.routes.get(&node)?.connections.as_deref()
     }
 
-    /// The spare connection to a node, and the one in use.
+    /// All connections to a node, the one in use last.
     fn arrivals(&self, node: NodeId) -> impl Iterator<Item = Arrival> {
-        let both = self.connections(node).map(|it| [it.spare, it.active]);
-        both.into_iter().flatten().flatten()
+        let all = self
+            .connections(node)
+            .map(|it| [it.previous, it.spare, it.active]);
+        all.into_iter().flatten().flatten()
     }
 
     fn route(&mut self, node: NodeId) -> &mut Route {
@@ -287,7 +310,21 @@ impl Links {
         let me = self.me;
         let route = self.route(peer.node).connections();
         let old = route.active;
-        let settled = old.map_or(Settled::KeepNew, |old| settle(me, new, old));
+        let is_established = old.is_some() && now >= route.established_at;
+        // A dial of another address must not replace the previous connection either.
+        let rival = route
+            .previous
+            .filter(|it| dialed && it.address != address)
+            .or(old);
+        let settled = rival.map_or(Settled::KeepNew, |it| settle(me, new, it, is_established));
+        if let Some(old) = rival.filter(|it| dialed && is_established && it.relay.is_none()) {
+            // The other end sends copies, and a forwarded proposal must not arrive twice.
+            match settled {
+                Settled::KeepOld => _ = self.nodes.remove(&link),
+                Settled::KeepNew => _ = self.nodes.remove(&old.link),
+                Settled::KeepBoth | Settled::Detour => {}
+            }
+        }
         match settled {
             Settled::KeepOld => {
                 out.push(hang_up(link));
@@ -310,10 +347,14 @@ impl Links {
         };
         let spare = old.filter(|old| settled == Settled::KeepBoth && !is_worse(old));
         let replaced = match spare {
+            Some(old) if is_established && route.previous.is_none() => route.previous.replace(old),
             Some(spare) => route.spare.replace(spare),
             None => old,
         };
         out.extend(replaced.map(|it| hang_up(it.link)));
+        if settled == Settled::KeepNew && (dialed || route.previous.is_none()) {
+            route.established_at = now + ESTABLISHED_AFTER;
+        }
         route.active = Some(new);
         route.backoff = Duration::ZERO;
         route.dial_after = now;
@@ -323,6 +364,9 @@ impl Links {
                 route.dial_after = now + BACKOFF_MIN;
             }
             route.repeated_until = now + BACKOFF_MAX;
+        }
+        if dialed {
+            self.on_used(peer.node, link, out);
         }
         if relay.is_none() {
             self.direct.insert(peer.node, ());
@@ -340,6 +384,17 @@ impl Links {
         for (since, message) in outbox {
             if now.since(since) < OUTBOX_AGE {
                 out.push(Output::Act(Action::send(link, peer.node, message)));
+            }
+        }
+    }
+
+    /// The dialler has given up the previous connection if it uses the new one (I4).
+    fn on_used(&mut self, node: NodeId, link: LinkId, out: &mut Vec<Output>) {
+        let connections = self.route(node).connections();
+        if connections.active.is_some_and(|it| it.link == link) {
+            match (connections.previous.take(), connections.spare) {
+                (previous, None) => connections.spare = previous,
+                (previous, Some(_)) => out.extend(previous.map(|it| hang_up(it.link))),
             }
         }
     }
@@ -382,9 +437,14 @@ impl Links {
             return;
         };
         let was_spare = connections.spare.take_if(|it| it.link == link).is_some();
+        connections.previous.take_if(|it| it.link == link);
         let ended = connections.active.take_if(|it| it.link == link);
         if ended.is_some() {
-            connections.active = connections.spare.take();
+            let Connections {
+                spare, previous, ..
+            } = &mut **connections;
+            let next = spare.take_if(|it| !it.is_detour() || previous.is_none());
+            connections.active = next.or_else(|| previous.take());
         }
         let next = connections.active;
         let detour = next.filter(|it| ended.is_some() && it.is_detour());
@@ -483,6 +543,9 @@ impl Links {
             return;
         };
         if let Some(active) = route.active() {
+            let previous = route.connections.as_ref().and_then(|it| it.previous);
+            let copy = previous.map(|it| Action::send(it.link, to, message.clone()));
+            out.extend(copy.map(Output::Act));
             out.push(Output::Act(Action::send(active.link, to, message)));
             return;
         }
@@ -519,7 +582,7 @@ impl Links {
     }
 }
 
-/// Which of two connections to a node to keep (I1).
+/// Which of two connections to a node to keep (I1, I4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Settled {
     KeepOld,
@@ -529,17 +592,18 @@ enum Settled {
     Detour,
 }
 
-fn settle(me: NodeId, new: Arrival, old: Arrival) -> Settled {
+fn settle(me: NodeId, new: Arrival, old: Arrival, is_established: bool) -> Settled {
     match (new.relay, old.relay) {
         (None, Some(_)) => Settled::KeepNew,
         (Some(relay), None) if relay.is_detour => Settled::Detour,
         (Some(_), None) if new.dialed => Settled::KeepOld,
         (Some(_), None) => Settled::KeepBoth,
         (Some(_), Some(_)) | (None, None) => match new.dialer(me).cmp(&old.dialer(me)) {
-            Ordering::Less => Settled::KeepNew,
+            Ordering::Less if !is_established => Settled::KeepNew,
+            Ordering::Less if new.dialed && new.address == old.address => Settled::KeepNew,
             Ordering::Greater => Settled::KeepOld,
-            Ordering::Equal if new.dialed => Settled::KeepOld,
-            Ordering::Equal => Settled::KeepBoth,
+            Ordering::Less | Ordering::Equal if new.dialed => Settled::KeepOld,
+            Ordering::Less | Ordering::Equal => Settled::KeepBoth,
         },
     }
 }
@@ -756,6 +820,53 @@ mod tests {
             was_direct: true,
         };
         assert_eq!(step(&mut links, 3, Input::Down { link: LinkId(1) }), [down]);
+    }
+
+    /// Node 1 dials a member that pipes the bytes to node 2, again and again.
+    #[test]
+    fn handshakes_alone_do_not_take_messages_from_an_established_connection() {
+        let links_of = |links: &mut Links, to| {
+            let sent = step(links, 2000, send(to, 7)).into_iter();
+            Vec::from_iter(sent.map(|output| {
+                let Output::Act(Action::Send { link, .. }) = output else {
+                    panic!("{output:?}");
+                };
+                link.0
+            }))
+        };
+        for (first_dialler, relay) in [(1, None), (2, None), (1, through(3, false))] {
+            let (mut one, mut two) = (links(1), links(2));
+            step(&mut one, 0, up(1, 2, 1, first_dialler == 1));
+            step(&mut two, 0, up(1, 1, 1, first_dialler == 2));
+            // The member can also claim to be a relay.
+            for (link, relay) in [(2, relay), (3, None), (4, relay)] {
+                let mut piped = up(link, 2, 1, true);
+                if let Input::Up(Arrival { address: at, .. }) = &mut piped {
+                    *at = address(9);
+                }
+                assert_eq!(hung_up(&step(&mut one, 2000, piped)), [link]);
+                assert_eq!(one.node(LinkId(link)), None, "its messages are copies");
+                let out = step(&mut two, 2000, arriving(link, 1, 1, false, relay));
+                assert!(!hung_up(&out).contains(&1));
+                assert_eq!(links_of(&mut one, 2), [1]);
+                assert_eq!(links_of(&mut two, 1), [1, link]);
+            }
+            let (node, mut lost) = (NodeId(1), two.clone());
+            step(
+                &mut lost,
+                2000,
+                Input::Used {
+                    node,
+                    link: LinkId(4),
+                },
+            );
+            assert_eq!(links_of(&mut lost, 1), [4], "node 1 has lost the first");
+            for link in [4, 3].map(LinkId) {
+                let out = step(&mut two, 2000, Input::Down { link });
+                assert!(!out.iter().any(|it| matches!(it, Output::Down { .. })));
+            }
+            assert_eq!(links_of(&mut two, 1), [1]);
+        }
     }
 
     #[test]

@@ -592,6 +592,9 @@ impl Node {
         let Some(from) = self.links.node(link) else {
             return;
         };
+        if self.links.has_previous(from) {
+            self.dispatch(Work::Links(links::Input::Used { node: from, link }));
+        }
         if self.links.is_detour(link)
             && let Some(broken) = self.links.active(from)
         {

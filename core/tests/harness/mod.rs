@@ -408,6 +408,21 @@ impl Cluster {
         self.schedule(to, at_target);
     }
 
+    /// `to` accepts a connection of `from`, which knows nothing of it.
+    #[allow(dead_code)] // Only one suite has a hostile node.
+    pub(crate) fn accept_dead_link(&mut self, from: u64, to: u64) {
+        self.counter += 1;
+        let arrival = Arrival {
+            link: LinkId(self.counter),
+            peer: self.nodes[&from].node().view().me(),
+            process: self.processes[&from],
+            address: address(from),
+            dialed: false,
+            relay: None,
+        };
+        self.step(to, Event::LinkUp(arrival));
+    }
+
     pub(crate) fn hang_up(&mut self, link: LinkId) {
         let Some((theirs, to)) = self.links.remove(&link) else {
             return;
