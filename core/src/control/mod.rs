@@ -82,6 +82,11 @@ const INTERNAL_RESERVE: usize = 64;
 const REPEATED_BYTES_MAX: usize = 4096;
 /// A shorter proposal counts as this long, for its frame and its answer.
 const FORWARD_BYTES_MIN: usize = 64;
+/// The host's proposals that one round forwards or appends. A link's queue would drop more, and
+/// they would back off although they were never sent.
+const ROUND_BYTES_MAX: usize = 3 << 20;
+/// The same for their number, which bounds the time of a new leader's step.
+const ROUND_PROPOSALS_MAX: usize = 4096;
 
 settings! {
     /// Settings of proposals.
@@ -483,7 +488,7 @@ impl Control {
     fn forward_all(&mut self, now: Time, out: &mut Vec<Output>) {
         let answered_up_to = self.answered_up_to.take();
         let mut pending = core::mem::take(&mut self.pending);
-        let mut room = REPEATED_BYTES_MAX;
+        let (mut room, mut budget) = (REPEATED_BYTES_MAX, ROUND_BYTES_MAX);
         // Oldest first: a later proposal may undo one that the host has given up on.
         let mut keys = pending.keys(|_| true);
         keys.sort_by_cached_key(|key| (pending.get(*key).map(|it| it.give_up_at), key.1));
@@ -492,14 +497,22 @@ impl Control {
                 let bytes = codec::encoded_len(&*proposal.envelope).max(FORWARD_BYTES_MIN);
                 let left = room.checked_sub(bytes);
                 room = left.unwrap_or(room);
-                let is_queued = answered_up_to.is_some_and(|it| it <= proposal.give_up_at);
+                let is_behind = |it: Time| it <= proposal.give_up_at;
+                let is_queued = proposal.rounds > 0 && answered_up_to.is_some_and(is_behind);
                 let is_due = !is_queued && proposal.has_backed_off();
+                self.forward_timer.set(now + self.config.forward_interval);
                 if self.leader == Some(self.me) || left.is_some() || is_due {
+                    if !proposal.is_appended && !proposal.envelope.command.is_internal() {
+                        if budget == 0 {
+                            continue;
+                        }
+                        let least = ROUND_BYTES_MAX / ROUND_PROPOSALS_MAX;
+                        budget = budget.saturating_sub(bytes.max(least));
+                    }
                     self.forward(key, proposal, out);
                     proposal.is_out_of_turn = !is_due;
                 }
                 proposal.rounds += u32::from(!is_queued);
-                self.forward_timer.set(now + self.config.forward_interval);
             }
         }
         self.pending = pending;
@@ -1645,6 +1658,49 @@ mod tests {
             },
         );
         assert_eq!(step(&mut control, 101, Input::Tick), []);
+    }
+
+    #[test]
+    fn proposals_that_waited_for_a_leader_leave_in_rounds_that_fit_a_link() {
+        let random = Seed::from_number(1).stream(Stream::Control);
+        let mut control = Control::new(Config::LAN, ME, State::default(), random);
+        for nth in 0..2000 {
+            let command = Command::Write {
+                role: RoleName::new("primary").unwrap(),
+                epoch: Epoch(1),
+                key: "k".into(),
+                value: alloc::vec![0; 16_000].into(),
+            };
+            let (ticket, request) = (Ticket(nth), Some((ClientId(nth + 1), RequestId(1))));
+            step(
+                &mut control,
+                0,
+                Input::Propose {
+                    ticket,
+                    request,
+                    command,
+                },
+            );
+        }
+        let (mut out, mut millis) = (step(&mut control, 0, Input::Leader(Some(OTHER))), 0);
+        let mut answered = 0;
+        while !out.is_empty() {
+            assert!(out.len() * 16_000 < 4 << 20, "{} at once", out.len());
+            for output in out {
+                let Output::Send {
+                    message: Message::Forward(forward),
+                    ..
+                } = output
+                else {
+                    panic!("a proposal has timed out");
+                };
+                answered += 1;
+                commit(&mut control, answered, &forward.envelope);
+            }
+            millis += 250;
+            out = step(&mut control, millis, Input::Tick);
+        }
+        assert_eq!(answered, 2000);
     }
 
     #[test]
