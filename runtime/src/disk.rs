@@ -468,7 +468,8 @@ impl Files {
         if is_new_directory && let Some(parent) = directory.parent() {
             sync(open_directory(parent)?.as_ref())?;
         }
-        let lock = options().open(directory.join(LOCK_FILE))?;
+        let lock = options().open(directory.join(LOCK_FILE));
+        let lock = lock.map_err(in_file(LOCK_FILE))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::ErrorKind::ResourceBusy.into(),
             TryLockError::Error(error) => error,
@@ -496,7 +497,7 @@ impl Files {
     fn read(&self) -> io::Result<Vec<Segment>> {
         let mut all = Vec::new();
         for name in &self.names {
-            let bytes = std::fs::read(self.directory.join(name))?;
+            let bytes = std::fs::read(self.directory.join(name)).map_err(in_file(name))?;
             let first = Segment::parse_name(name).unwrap_or_default();
             all.push(Segment { first, bytes });
         }
@@ -527,10 +528,14 @@ impl Files {
     }
 
     fn resume(&mut self, len: u64) -> io::Result<()> {
+        // A snapshot that has filled the disk may have left its beginning there.
+        self.open_next()?;
+        self.next.iter().try_for_each(|next| next.set_len(0))?;
         let Some(name) = self.names.last() else {
             return Err(io::Error::other("there is no segment to resume"));
         };
-        let mut file = options().open(self.directory.join(name))?;
+        let file = options().open(self.directory.join(name));
+        let mut file = file.map_err(in_file(name))?;
         // After a failed sync the system counts its cached pages as written, though the disk lacks
         // them. A sync covers them again only when they are written again.
         let mut bytes = Vec::new();
@@ -541,13 +546,14 @@ impl Files {
         file.sync_all()?;
         sync(self.entries.as_ref())?;
         self.last = Some((file, len, len));
-        self.open_next()
+        Ok(())
     }
 
     /// Opens the file of the next segment, unless it is open.
     fn open_next(&mut self) -> io::Result<()> {
         if self.next.is_none() {
-            self.next = Some(options().open(self.directory.join(NEXT_FILE))?);
+            let next = options().open(self.directory.join(NEXT_FILE));
+            self.next = Some(next.map_err(in_file(NEXT_FILE))?);
         }
         Ok(())
     }
@@ -634,6 +640,15 @@ fn lacks_descriptor(error: &io::Error) -> bool {
     cfg!(unix) && matches!(error.raw_os_error(), Some(23 | 24))
 }
 
+/// Adds the name of a file to an error, which otherwise names only the directory.
+fn in_file(name: &str) -> impl FnOnce(io::Error) -> io::Error {
+    // A write recognises a lack of descriptors by its code, and waits for one.
+    move |error| match lacks_descriptor(&error) {
+        true => error,
+        false => io::Error::new(error.kind(), format!("{name}: {error}")),
+    }
+}
+
 fn options() -> OpenOptions {
     let mut options = private::options();
     options.read(true).write(true).create(true).truncate(false);
@@ -706,6 +721,22 @@ mod tests {
         assert!(open().is_err());
         drop(files);
         assert!(open().is_ok());
+    }
+
+    #[test]
+    fn start_frees_the_space_of_a_failed_snapshot_and_names_an_unreadable_segment() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| directory.path().join(name);
+        let open = || Files::open(directory.path().to_owned()).expect("it is free");
+        std::fs::write(path(&Segment::name(Lsn(1))), b"one").expect("room");
+        std::fs::write(path(NEXT_FILE), [1; 4096]).expect("room");
+        open().resume(3).expect("room");
+        assert_eq!(std::fs::read(path(NEXT_FILE)).expect("it is kept"), b"");
+
+        let name = Segment::name(Lsn(2));
+        std::fs::create_dir(path(&name)).expect("room");
+        let error = open().read().expect_err("it is a directory").to_string();
+        assert!(error.starts_with(&name), "{error}");
     }
 
     #[test]
