@@ -162,6 +162,7 @@ impl<S: Runtime> Builder<S> {
     }
 
     /// Sets the directory of the write-ahead log. Default: `data` in the home directory.
+    /// `quorate recover` and `restore` know only the default, so make that a symbolic link to it.
     #[must_use]
     pub fn data_dir(mut self, directory: impl Into<PathBuf>) -> Self {
         self.data = Some(directory.into());

@@ -90,7 +90,13 @@ pub(crate) async fn restore(options: &RestoreOptions) -> Result<String> {
 pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
     let mut found = Vec::new();
     for home in &options.homes {
-        if !home.join(DATA_DIRECTORY).join(LOCK_FILE).exists() {
+        let data = home.join(DATA_DIRECTORY);
+        if home.is_dir() && !data.exists() {
+            let data = data.display();
+            let hint = "if the program sets `data_dir`, make a symbolic link to that directory";
+            return Err(format!("{data} does not exist; {hint}").into());
+        }
+        if !data.join(LOCK_FILE).exists() {
             // Examining it would create that file.
             refuse_root(home)?;
         }
