@@ -15,6 +15,9 @@ use quorate_core::transaction::Vote;
 /// Prepared transactions must survive a crash of the process. PostgreSQL does this with
 /// `PREPARE TRANSACTION`; a host with its own log writes a record and syncs it.
 ///
+/// After an outage, thousands of calls may begin at once. If they block, limit their number with a
+/// semaphore: the node's log uses the same pool of blocking threads, and would wait behind them.
+///
 /// The node never drops a future of these methods: each runs to its end in a task of its own, also
 /// when its transaction is aborted meanwhile. `shutdown` waits for these tasks only for a limited
 /// time, so a call may outlast it. If `prepare` returns [`Vote::Yes`] after the node has stopped,
@@ -31,8 +34,9 @@ pub trait Participant: Send + Sync + 'static {
         operations: Vec<Payload>,
     ) -> impl Future<Output = Vote> + Send;
 
-    /// Commits a prepared transaction. After an error the node logs it and calls again a second
-    /// later. If the transaction is not prepared, an earlier call has committed it: return `Ok`.
+    /// Commits a prepared transaction. After an error the node calls again a second later, and logs
+    /// one such error a second. If the transaction is not prepared, an earlier call has committed
+    /// it: return `Ok`.
     fn commit(&self, transaction: TransactionId)
     -> impl Future<Output = Result<(), String>> + Send;
 

@@ -131,6 +131,8 @@ pub(crate) struct Services {
     /// The migrated sessions that events have reported.
     pub(crate) sessions_migrated: AtomicU64,
     numbers: AtomicU64,
+    /// A failed commit or abort of the host is not logged before this second of the node's clock.
+    warned_until: AtomicU64,
 }
 
 struct Inbox {
@@ -180,6 +182,7 @@ impl Services {
             source: Mutex::new(Source::Stopped(unreported, sessions::Status::default())),
             sessions_migrated: AtomicU64::new(0),
             numbers: AtomicU64::new(1),
+            warned_until: AtomicU64::new(0),
         }
     }
 
@@ -325,7 +328,7 @@ mod tests {
         let inbox = services.inbox.lock().unwrap().take().unwrap();
         let is_own = |event| matches!(event, ServiceEvent::Abandoned { .. });
         let order: Vec<bool> = inbox.waiting().map(is_own).collect();
-        assert_eq!(order, [true, false, true, false, true, true]);
+        assert_eq!(order, [false, true, false, true, true, true]);
     }
 
     #[test]

@@ -177,9 +177,15 @@ async fn finish_at_host<S: Runtime>(
         return false;
     };
     while let Err(error) = participant.finish(transaction, commits).await {
-        let node = context.name.node;
-        tracing::warn!(%node, %transaction, commits, %error,
-            "the host did not finish a transaction");
+        // A database that is down fails thousands of these calls in each second.
+        let (node, second) = (
+            context.name.node,
+            context.runtime.now().since(Time::ZERO).as_secs(),
+        );
+        if (context.services.warned_until).fetch_max(second + 1, Ordering::Relaxed) <= second {
+            tracing::warn!(%node, %transaction, commits, %error,
+                "the host did not finish a transaction");
+        }
         context.tasks.pause(ASK_AGAIN).await;
         if context.mailbox.is_closed() {
             // The next process finds the transaction in doubt.
