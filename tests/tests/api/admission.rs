@@ -462,6 +462,15 @@ async fn follower_that_lags_has_applied_a_removal_and_a_readmission_when_its_cal
     let (follower, disk) = follower.expect("two voters follow");
     let (node, address) = (NodeId(4), all[3].0.local_addr().expect("it listens"));
 
+    // Until the follower has acknowledged an entry, the leader sends it only one at a time.
+    let mut others = all[..3].iter().filter(|(it, _)| it.me().node != leads);
+    let (_, other_disk) = others.next_back().expect("two voters follow");
+    other_disk.is_stuck.store(true, Ordering::SeqCst);
+    let barrier = follower.propose(control::Command::Barrier).await;
+    let _acknowledged = barrier.expect("a quorum decides");
+    other_disk.is_stuck.store(false, Ordering::SeqCst);
+    other_disk.unblock.notify_one();
+
     disk.is_stuck.store(true, Ordering::SeqCst);
     let removed = with_timeout(&runtime, "the removal", follower.remove_node(node)).await;
     let applied = follower.status().await.expect("it runs").applied;

@@ -545,7 +545,7 @@ async fn files_belong_to_their_owner_alone() {
 pub(crate) struct FaultyDisk {
     is_broken: Arc<AtomicBool>,
     pub(crate) is_stuck: Arc<AtomicBool>,
-    unblock: Arc<tokio::sync::Notify>,
+    pub(crate) unblock: Arc<tokio::sync::Notify>,
 }
 
 impl Disk for FaultyDisk {
