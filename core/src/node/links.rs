@@ -307,15 +307,13 @@ impl Links {
             self.dialing.remove(&address);
         }
         self.nodes.insert(link, peer.node);
-        let me = self.me;
+        let (me, had_direct) = (self.me, self.direct.contains(&peer.node));
         let route = self.route(peer.node).connections();
         let old = route.active;
         let is_established = old.is_some() && now >= route.established_at;
-        // A dial of another address must not replace the previous connection either.
-        let rival = route
-            .previous
-            .filter(|it| dialed && it.address != address)
-            .or(old);
+        // A dial of another address and a detour count against the connection that was used.
+        let counts = |it: &Arrival| dialed && it.address != address || new.is_detour();
+        let rival = route.previous.filter(counts).or(old);
         let settled = rival.map_or(Settled::KeepNew, |it| settle(me, new, it, is_established));
         if let Some(old) = rival.filter(|it| dialed && is_established && it.relay.is_none()) {
             // The other end sends copies, and a forwarded proposal must not arrive twice.
@@ -352,7 +350,7 @@ impl Links {
             None => old,
         };
         out.extend(replaced.map(|it| hang_up(it.link)));
-        if settled == Settled::KeepNew && (dialed || route.previous.is_none()) {
+        if settled == Settled::KeepNew && !had_direct {
             route.established_at = now + ESTABLISHED_AFTER;
         }
         route.active = Some(new);
@@ -364,9 +362,6 @@ impl Links {
                 route.dial_after = now + BACKOFF_MIN;
             }
             route.repeated_until = now + BACKOFF_MAX;
-        }
-        if dialed {
-            self.on_used(peer.node, link, out);
         }
         if relay.is_none() {
             self.direct.insert(peer.node, ());
@@ -867,6 +862,23 @@ mod tests {
             }
             assert_eq!(links_of(&mut two, 1), [1]);
         }
+    }
+
+    #[test]
+    fn honest_dial_or_detour_between_piped_handshakes_leaves_the_connection_established() {
+        let piped = |link| arriving(link, 1, 1, false, through(3, false));
+        let mut links = links(2);
+        step(&mut links, 0, up(1, 1, 1, false));
+        step(&mut links, 5000, piped(2));
+        let (mut detoured, detour) = (links.clone(), arriving(3, 1, 1, false, through(4, true)));
+        step(&mut detoured, 5001, detour);
+        assert!(detoured.is_detour(LinkId(3)));
+
+        step(&mut links, 5001, up(3, 1, 1, true));
+        step(&mut links, 5002, Input::Down { link: LinkId(3) });
+        step(&mut links, 5003, piped(4));
+        let copy = Action::send(LinkId(1), NodeId(1), message(7));
+        assert!(step(&mut links, 5004, send(1, 7)).contains(&Output::Act(copy)));
     }
 
     #[test]
