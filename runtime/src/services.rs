@@ -144,7 +144,7 @@ struct Inbox {
 
 impl Inbox {
     /// Takes the events that wait. The two queues take turns, so that a flood of calls does not
-    /// starve the answers to them. Messages begin, because calls come first between rounds.
+    /// starve the answers to them. A message comes first, as each round starts with a call.
     fn waiting(&self) -> impl Iterator<Item = ServiceEvent> {
         let mut queues = [&self.own, &self.received];
         std::iter::from_fn(move || {

@@ -82,8 +82,8 @@ const INTERNAL_RESERVE: usize = 64;
 const REPEATED_BYTES_MAX: usize = 4096;
 /// A shorter proposal counts as this long, for its frame and its answer.
 const FORWARD_BYTES_MIN: usize = 64;
-/// The host's proposals that one round forwards or appends. A link's queue would drop more, and
-/// they would back off although they were never sent.
+/// One round forwards or appends about this many bytes of the host's proposals at most. A link's
+/// queue would drop the rest, which would then back off although it was never sent.
 const ROUND_BYTES_MAX: usize = 3 << 20;
 /// The same for their number, which bounds the time of a new leader's step.
 const ROUND_PROPOSALS_MAX: usize = 4096;

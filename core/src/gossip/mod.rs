@@ -614,7 +614,7 @@ impl Gossip {
             let version = held.map_or(0, |it| it.version);
             // The owner's whole state also replaces what others forged under the same version.
             let is_whole = from == owner.node && update.since == 0;
-            // So it does if lies have added up to a version that it cannot write above soon.
+            // It also replaces a forged version that is too far ahead for the owner to refute.
             let is_forged = version.saturating_sub(update.state.version) > VERSION_LEAP_MAX;
             let is_whole = is_whole && (update.state.version >= version || is_forged);
             let mut copy = match held {

@@ -248,8 +248,8 @@ impl Node {
         }
     }
 
-    /// What the entries after the last applied one decide in the end about a node: the entry that
-    /// removes it, or `None` if it is admitted.
+    /// The last decision about each node among the entries that are not applied yet: the entry that
+    /// removes it, or `None` for an admission.
     fn unapplied_removals(&self) -> BTreeMap<NodeId, Option<LogIndex>> {
         let (mut removals, mut decoded) = (BTreeMap::new(), Envelope::BLANK);
         let mut index = self.control.state().applied();

@@ -311,9 +311,9 @@ impl Links {
         let route = self.route(peer.node).connections();
         let old = route.active;
         let is_established = old.is_some() && now >= route.established_at;
-        // A dial of another address and a detour count against the connection that was used.
-        let counts = |it: &Arrival| dialed && it.address != address || new.is_detour();
-        let rival = route.previous.filter(counts).or(old);
+        // A dial of another address, or a detour, is compared with the previous connection (I4).
+        let is_rival = |it: &Arrival| dialed && it.address != address || new.is_detour();
+        let rival = route.previous.filter(is_rival).or(old);
         let settled = rival.map_or(Settled::KeepNew, |it| settle(me, new, it, is_established));
         if let Some(old) = rival.filter(|it| dialed && is_established && it.relay.is_none()) {
             // The other end sends copies, and a forwarded proposal must not arrive twice.

@@ -159,8 +159,8 @@ struct Plan<'a> {
     lagging: BTreeSet<Peer>,
     /// Buckets that have a target lose it (I5).
     cancels_moves: bool,
-    /// For the owners in a zone: no new backup costs less. It spares each bucket that stays a scan
-    /// of all members.
+    /// The lowest cost of any new backup, by the zone of the owner. A bucket whose backup costs no
+    /// more than that needs no scan of the members.
     least_costs: BTreeMap<Option<&'a Zone>, (bool, usize)>,
 }
 
@@ -262,7 +262,7 @@ impl<'a> Plan<'a> {
         }
         if let (Some(owner), Some(_draining), Some(bucket)) = (owner, backup, bucket) {
             let target = bucket.target;
-            // This spares each bucket that is on its way a scan of all members.
+            // A healthy target stays, so the members need not be scanned.
             if target
                 .and_then(|it| self.member(it.peer))
                 .is_some_and(|it| self.is_healthy(it))
