@@ -573,3 +573,27 @@ fn voter_that_does_not_return_after_a_full_restart_shows_in_the_metrics() {
     cluster.run_for(10_000);
     assert_eq!(unknown(&cluster), 1);
 }
+
+/// The new leader's first commit makes it grant its role, in the step that sends earlier entries.
+#[test]
+fn appends_of_a_new_leader_leave_in_the_order_of_the_log() {
+    for seed in 0..10 {
+        let mut cluster = formed_cluster(3, seed);
+        let old = cluster.leader().expect("a leader");
+        cluster.command(old, Command::TransferLeadership { to: None });
+        for _ in 0..30 {
+            for node in 1..=3 {
+                cluster.command(node, write(Epoch(0), "key"));
+                let ends = cluster.messages_to(node).filter_map(|message| {
+                    let Message::Raft(raft::Message::Append(append)) = message else {
+                        return None;
+                    };
+                    Some((append.term, append.entries.last()?.index))
+                });
+                let ends = Vec::from_iter(ends);
+                assert!(ends.is_sorted(), "seed {seed}, to n{node}: {ends:?}");
+            }
+            cluster.run_for(1);
+        }
+    }
+}

@@ -84,7 +84,7 @@ impl Ours {
                 | Output::LeavingChanged
                 | Output::DemotionNeeded { .. }
                 | Output::SnapshotDue { .. }
-                | Output::Assembled { .. }
+                | Output::Assembled(_)
                 | Output::Transferred(_)
                 | Output::Changed(_)
                 | Output::Note(_) => {}

@@ -215,7 +215,9 @@ impl Node {
         self.raft.step(self.now, input, &members, &mut out);
         let earlier = next.len();
         for output in out.drain(..) {
-            let is_next = next.len() == earlier && self.halted.is_none();
+            // An applied entry can cause a proposal, whose append must not overtake this step's.
+            let is_apply = |work: &Work| matches!(work, Work::Apply { .. });
+            let is_next = next[earlier..].iter().all(is_apply) && self.halted.is_none();
             self.on_raft(output, is_next, next);
         }
         self.buffers.raft = out;
@@ -504,7 +506,7 @@ impl Node {
         }
     }
 
-    /// `is_next`: no earlier output has left work or halted the node, so a message leaves at once.
+    /// `is_next`: no earlier output must take effect first, so a message leaves at once.
     fn on_raft(&mut self, output: raft::Output, is_next: bool, next: &mut Vec<Work>) {
         let may_leave = |to| is_next && to != self.me.node && self.gate.is_open();
         match output {
@@ -537,11 +539,7 @@ impl Node {
             }
             raft::Output::Committed { up_to } => next.push(Work::Apply { up_to }),
             raft::Output::SnapshotDue { index } => next.push(Work::Compact { index }),
-            raft::Output::Assembled {
-                from,
-                round,
-                snapshot,
-            } => self.on_assembled(from, round, snapshot, next),
+            raft::Output::Assembled(received) => self.on_assembled(received, next),
             raft::Output::Rejected { data, why } => {
                 let envelope = self.proposed.take_rejected(&data);
                 next.extend(envelope.map(|it| log::rejected(it, why).into()));

@@ -22,7 +22,7 @@ use crate::id::{LogIndex, NodeId, Ticket};
 use crate::level::{Incompatible, Level, RaiseRefused};
 use crate::notice::Notice;
 use crate::payload::Payload;
-use crate::raft::{Snapshot, Unconfirmed};
+use crate::raft::{ReceivedSnapshot, Unconfirmed};
 use crate::voters::VoterChange;
 use crate::wire::{Message, codec};
 use crate::{balance, health, membership, placement, raft};
@@ -86,19 +86,14 @@ impl Node {
     }
 
     /// Installs a leader's snapshot, if this version can read it.
-    pub(super) fn on_assembled(
-        &mut self,
-        from: NodeId,
-        round: u64,
-        snapshot: Snapshot,
-        next: &mut Vec<Work>,
-    ) {
-        let level = snapshot_encoding::level(&snapshot).unwrap_or(Level::FIRST);
+    pub(super) fn on_assembled(&mut self, received: ReceivedSnapshot, next: &mut Vec<Work>) {
+        let (from, snapshot) = (received.from, &received.snapshot);
+        let level = snapshot_encoding::level(snapshot).unwrap_or(Level::FIRST);
         if let Some(incompatible) = self.config.levels.incompatibility_with(level) {
             return self.halt(incompatible);
         }
         let index = snapshot.meta().index;
-        let Contents { state, machines } = match snapshot_encoding::read(&snapshot) {
+        let Contents { state, machines } = match snapshot_encoding::read(snapshot) {
             Ok(contents) => contents,
             Err(error) => {
                 let notice = Notice::UnreadableSnapshot { from, index, error };
@@ -109,11 +104,7 @@ impl Node {
         // their replies are in the machines (`machines`, I2).
         self.restore_machines(index, machines);
         next.push(control::Input::Restored(state.into()).into());
-        next.push(Work::Raft(raft::Input::Install {
-            from,
-            round,
-            snapshot,
-        }));
+        next.push(Work::Raft(raft::Input::Install(received)));
         // The snapshot may cover the entry that a removal waits for.
         next.push(Work::UpdateRemoved);
     }

@@ -248,7 +248,8 @@ impl Raft {
         };
         bootstrap.rejected_by.take_if(|it| *it == from);
         if reply.yours == Some(rebuild.token) {
-            if self.voters.contains(from) {
+            // A node that is no initial voter must ask again, until the cluster exists.
+            if self.voters.contains(from) && self.voters.contains(self.me) {
                 bootstrap.known_to.insert(from, reply.own);
             }
             bootstrap.unknown_to.take_if(|it| *it == from);

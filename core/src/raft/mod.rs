@@ -80,7 +80,9 @@ pub use reads::Unconfirmed;
 use replication::LeaderState;
 use serde::{Deserialize, Serialize};
 use snapshot::Compaction;
-pub use snapshot::{Assembly, SNAPSHOT_BYTES_MAX, Snapshot, SnapshotMeta, SnapshotPart};
+pub use snapshot::{
+    Assembly, ReceivedSnapshot, SNAPSHOT_BYTES_MAX, Snapshot, SnapshotMeta, SnapshotPart,
+};
 pub(crate) use storage::RECORD_BYTES;
 pub use storage::{Record, Recovered};
 use transfer::Transfer;
@@ -231,14 +233,7 @@ pub enum Input {
     /// again after at least 16 MiB of further entries.
     SnapshotRefused,
     /// Install a snapshot from [`Output::Assembled`]: the node has checked that its state decodes.
-    Install {
-        /// The leader that sent it, and gets the acknowledgement.
-        from: NodeId,
-        /// The round of the message that carried its last part.
-        round: u64,
-        /// The snapshot that replaces the log.
-        snapshot: Snapshot,
-    },
+    Install(ReceivedSnapshot),
     /// The local disk has completed no write for too long: a leader transfers leadership, or steps
     /// down.
     DiskStalled,
@@ -333,14 +328,7 @@ pub enum Output {
     },
     /// A leader's snapshot has arrived completely. If its state decodes, the node answers with
     /// [`Input::Install`].
-    Assembled {
-        /// The leader that sent it.
-        from: NodeId,
-        /// The round of the message that carried its last part.
-        round: u64,
-        /// Its length and checksum are verified; its contents are not.
-        snapshot: Snapshot,
-    },
+    Assembled(ReceivedSnapshot),
     /// A proposal could not be appended.
     Rejected {
         /// The encoded command, returned to its proposer.
@@ -455,6 +443,8 @@ pub struct Raft {
     /// Two reasons why this node should not lead. [`Members`] reports them for other nodes.
     is_witness: bool,
     is_draining: bool,
+    /// A node that drains or leaves still obeys a `TimeoutNow` before this.
+    accepts_transfer_until: Time,
     /// The nodes that are leaving the cluster: this node and, on a leader, its followers.
     leaving: BTreeSet<NodeId>,
     /// What the last [`Output::Changed`] reported.
@@ -562,6 +552,7 @@ impl Raft {
             unconnected: IdSet::default(),
             is_witness: false,
             is_draining: false,
+            accepts_transfer_until: Time::ZERO,
             leaving: BTreeSet::new(),
             announced,
             rebuild,
@@ -595,11 +586,7 @@ impl Raft {
             Input::TakeSnapshot => self.on_take_snapshot(),
             Input::Compact { index, state } => self.on_compact(index, state),
             Input::SnapshotRefused => self.on_snapshot_refused(),
-            Input::Install {
-                from,
-                round,
-                snapshot,
-            } => self.on_install(now, from, round, snapshot),
+            Input::Install(received) => self.on_install(now, received),
             Input::Propose { data } => self.on_propose(now, data, false),
             Input::ProposeInternal { data } => self.on_propose(now, [data], true),
             Input::Change { change, data } => self.on_change(now, &change, data, false),

@@ -150,7 +150,8 @@ impl Progress {
     /// The leader sent an append that ends at `last` and carries `commit`. It takes `slots` of the
     /// window, none without entries.
     pub(super) fn on_sent(&mut self, last: LogIndex, slots: usize, commit: LogIndex) {
-        self.commit_sent = self.commit_sent.max(commit);
+        // The follower commits no further than it knows its log to match.
+        self.commit_sent = self.commit_sent.max(commit.min(last));
         self.sent = self.sent.max(last);
         if !self.is_catching_up() && slots > 0 {
             self.next = last.next();

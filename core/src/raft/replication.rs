@@ -818,7 +818,10 @@ impl Raft {
     }
 
     fn check_proposal(&self, bytes: usize, is_internal: bool) -> Result<(), Rejection> {
-        if !matches!(&self.state, RaftState::Leader(state) if state.transfer.is_none()) {
+        // A leader's own removal stays its last entry, so that a successor has its whole log.
+        if !matches!(&self.state, RaftState::Leader(state) if state.transfer.is_none())
+            || !self.voters.contains(self.me)
+        {
             return Err(Rejection::NotLeading);
         }
         match self.fits_backlog(bytes, if is_internal { 2 } else { 0 }) {
@@ -985,9 +988,7 @@ impl Raft {
     fn follow_commit(&mut self, now: Time, commit: LogIndex) {
         self.commit_up_to(commit);
         self.conclude_rebuild(now);
-        if self.state.role() != Role::Learner {
-            self.update_role(now);
-        }
+        self.update_role(now);
     }
 
     /// Acknowledges that the log matches up to `index`, once that is durable.

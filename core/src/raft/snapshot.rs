@@ -63,6 +63,17 @@ impl SnapshotMeta {
     }
 }
 
+/// A leader's snapshot that has arrived completely.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ReceivedSnapshot {
+    /// The leader that sent it, and gets the acknowledgement.
+    pub from: NodeId,
+    /// The round of the message that carried its last part.
+    pub round: u64,
+    /// Its length and checksum are verified; its contents are not.
+    pub snapshot: Snapshot,
+}
+
 /// The replicated state at one index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Snapshot {
@@ -343,11 +354,11 @@ impl Raft {
         assembly.add(&part);
         if assembly.is_whole() && !was_whole {
             match assembly.finish() {
-                Some(snapshot) => self.out.push(Output::Assembled {
+                Some(snapshot) => self.out.push(Output::Assembled(ReceivedSnapshot {
                     from,
                     round,
                     snapshot,
-                }),
+                })),
                 None => return self.fault(from, PeerFault::WrongSnapshot),
             }
         }
@@ -363,7 +374,8 @@ impl Raft {
     }
 
     /// The state decodes, so the snapshot replaces the log.
-    pub(super) fn on_install(&mut self, now: Time, from: NodeId, round: u64, snapshot: Snapshot) {
+    pub(super) fn on_install(&mut self, now: Time, received: ReceivedSnapshot) {
+        let (from, snapshot) = (received.from, received.snapshot);
         let (index, bytes) = (snapshot.meta().index, snapshot.meta().len);
         if index <= self.commit {
             return;
@@ -380,7 +392,7 @@ impl Raft {
         self.conclude_rebuild(now);
         self.adopt_voters(now);
         self.update_role(now);
-        self.promise_match(from, round, index);
+        self.promise_match(from, received.round, index);
     }
 
     pub(super) fn on_snapshot_reply(&mut self, now: Time, from: NodeId, reply: SnapshotReply) {

@@ -15,7 +15,8 @@
 //!
 //! Invariants:
 //!
-//! * I1. The leader sends `TimeoutNow` only to a voter that holds every entry durably.
+//! * I1. The leader sends `TimeoutNow` only to a voter that holds every entry durably, and not in a
+//!   joint configuration: the entry that ends it would make the target's log too short to win.
 //! * I2. The target has one election timeout to catch up, and one after `TimeoutNow` to campaign.
 //!   Then the leader accepts proposals again, or, with a stalled disk, steps down. While the target
 //!   answers, measured delays extend the first as they do an election's: it may need two syncs.
@@ -131,11 +132,13 @@ impl Raft {
 
     /// The leader transfers leadership to this node.
     pub(super) fn on_timeout_now(&mut self, now: Time, from: NodeId, call: TimeoutNow) {
-        // A node that should not lead ignores the transfer.
+        // The leader could not know of a drain or leave that has just begun, and would accept no
+        // proposal until it gives up. So this node takes over, and passes leadership on.
+        let is_news = !self.is_witness && now < self.accepts_transfer_until;
         let is_due = call.term == self.term
             && self.leader == Some(from)
             && from != self.me
-            && !self.should_not_lead();
+            && (is_news || !self.should_not_lead());
         if is_due && matches!(self.state, RaftState::Follower) && self.term.0 < u64::MAX {
             self.stats.elections_by_transfer += 1;
             self.become_candidate(now, Cause::LeadershipTransferred, true);
@@ -149,6 +152,7 @@ impl Raft {
         if let RaftState::Leader(state) = &mut self.state
             && let Some(transfer) = &mut state.transfer
             && !transfer.is_timeout_now_sent
+            && !self.voters.is_joint()
             && state.followers.get(&transfer.to).is_some_and(is_ready)
         {
             transfer.is_timeout_now_sent = true;
@@ -210,9 +214,13 @@ impl Raft {
         if let Some(transfer) = &state.transfer {
             return Err(TransferRefused::Pending { to: transfer.to });
         }
+        if !self.voters.now().contains(&self.me) {
+            // Its removal ends with a transfer, and two targets would split the vote.
+            return Err(TransferRefused::NotLeader { leader: None });
+        }
         match to {
             Some(to) if to == self.me => Err(TransferRefused::AlreadyLeads),
-            Some(to) if !self.voters.contains(to) => match self.reachable.contains(&to) {
+            Some(to) if !self.voters.now().contains(&to) => match self.reachable.contains(&to) {
                 true => Err(TransferRefused::Learner),
                 false => Err(TransferRefused::Unknown),
             },
@@ -227,7 +235,13 @@ impl Raft {
                 let best = candidates.max_by_key(|(node, it)| {
                     let recency = (it.matched >= self.commit, state.keeps_pace(it, self.commit));
                     let failures = Reverse(it.transfers_timed_out);
-                    (recency, failures, it.matched, Reverse(*node))
+                    (
+                        !it.is_disconnected,
+                        recency,
+                        failures,
+                        it.matched,
+                        Reverse(*node),
+                    )
                 });
                 best.map(|(node, _)| node)
                     .ok_or(TransferRefused::NoReachableVoter)
@@ -294,20 +308,20 @@ pub(super) const LAST_RESORT: u32 = 4;
 impl Raft {
     pub(super) fn on_witness(&mut self, now: Time) {
         self.is_witness = true;
-        self.restart_election_timer(now);
+        self.on_should_not_lead_changed(now);
     }
 
     /// This node begins or cancels leaving the cluster.
     pub(super) fn on_leaving(&mut self, now: Time, is_leaving: bool) {
         if mark(&mut self.leaving, self.me, is_leaving) {
-            self.restart_election_timer(now);
+            self.on_should_not_lead_changed(now);
         }
     }
 
     /// This node begins or cancels draining.
     pub(super) fn on_draining(&mut self, now: Time, is_draining: bool) {
         if core::mem::replace(&mut self.is_draining, is_draining) != is_draining {
-            self.restart_election_timer(now);
+            self.on_should_not_lead_changed(now);
         }
     }
 
@@ -319,7 +333,8 @@ impl Raft {
     }
 
     /// Rearms the election timer, because this node's election delay has changed.
-    fn restart_election_timer(&mut self, now: Time) {
+    fn on_should_not_lead_changed(&mut self, now: Time) {
+        self.accepts_transfer_until = now + self.config.election_timeout_min;
         if matches!(self.state, RaftState::Follower) && !self.voters.is_only(self.me) {
             self.arm_election(now);
         }
@@ -330,9 +345,9 @@ impl Raft {
         self.is_witness || self.is_draining || self.leaving.contains(&self.me)
     }
 
-    /// Whether another node may be a transfer target (W3).
+    /// Whether another node may be a transfer target (W3). It must outlast a change of the voters.
     pub(super) fn may_take_over(&self, node: NodeId, members: &impl Members) -> bool {
-        self.voters.contains(node)
+        self.voters.now().contains(&node)
             && !self.leaving.contains(&node)
             && !members.should_not_lead(node)
     }

@@ -277,7 +277,7 @@ impl Machine {
             | Output::LeavingChanged
             | Output::DemotionNeeded { .. }
             | Output::SnapshotDue { .. }
-            | Output::Assembled { .. }
+            | Output::Assembled(_)
             | Output::Changed(_)
             | Output::Note(_) => {}
         }

@@ -91,3 +91,11 @@ fn proposer_and_reader_get_the_commit_index_at_once_and_only_once() {
     assert_eq!(announced(&out), [(3, 2)]);
     assert_eq!(announced(&do_step(&mut raft, 1012, Input::Tick)), [(2, 2)]);
 }
+
+#[test]
+fn commit_index_beyond_the_end_of_an_append_is_sent_again() {
+    let mut progress = super::super::progress::Progress::new(LogIndex(58), None);
+    progress.on_sent(LogIndex(57), 0, LogIndex(59));
+    progress.on_matched(1, LogIndex(59), 1);
+    assert!(progress.misses_commit(LogIndex(59)));
+}

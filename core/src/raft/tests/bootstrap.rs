@@ -178,6 +178,18 @@ fn learner_joins_without_reporting_a_lost_disk() {
 }
 
 #[test]
+fn learner_that_met_the_voters_before_their_bootstrap_joins_soon_after_it() {
+    let mut cluster = Cluster::with_new_logs(3, 1, 86);
+    (1..=3).for_each(|voter| cluster.connect(n(voter), n(4)));
+    cluster.run(10 * MS);
+    for (a, b) in [(1, 2), (1, 3), (2, 3)] {
+        cluster.connect(n(a), n(b));
+    }
+    cluster.elect();
+    cluster.run_until(400 * MS, |w| !w.nodes[&n(4)].demotions_needed.is_empty());
+}
+
+#[test]
 fn node_with_a_new_log_neither_votes_nor_acknowledges() {
     let mut raft = new_node();
     for message in [

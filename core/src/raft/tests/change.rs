@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use super::super::*;
 use super::cluster::{Cluster, Disk};
-use super::helpers::{MS, data, n};
+use super::helpers::{MS, data, entries, machine, n, receive};
 use super::replication::{has_cause, others};
 use crate::voters::{ChangeRefused, VoterChange, Voters};
 
@@ -69,6 +69,44 @@ fn learner_becomes_voter_and_joint_consensus_ends_by_itself() {
     cluster.crash(second, 0);
     cluster.run(1000 * MS);
     assert_eq!(cluster.leader(), None);
+}
+
+#[test]
+fn transfer_target_wins_although_a_change_of_the_voters_is_under_way() {
+    let (mut cluster, leader) = elected(5, 1, 50);
+    let [target, .., last, _] = others(&cluster, leader)[..] else {
+        unreachable!()
+    };
+    cluster.nodes.get_mut(&target).unwrap().disk = Disk::Within(Duration::ZERO);
+    change(&mut cluster, leader, swap(&[last.0], &[6]), 7);
+    cluster.step(leader, Input::Transfer { to: Some(target) });
+    cluster.run(30 * MS);
+    assert_eq!(cluster.nodes[&leader].transfers, [Ok(target)]);
+    assert_eq!(cluster.leader(), Some(target));
+}
+
+/// The others may have only the third entry. They then need this node's vote, and their logs are
+/// too short to get it.
+#[test]
+fn learner_that_gets_and_loses_its_vote_in_one_append_may_campaign_until_that_commits() {
+    let (old, new) = (Voters::of(set(&[1, 2, 3])), Voters::of(set(&[1, 2, 4])));
+    let there = old.changing_to(new.now().clone());
+    let back = new.changing_to(old.now().clone());
+    let mut entries = entries(1, &[1; 4]);
+    for (entry, voters) in entries.iter_mut().zip([there, new, back, old]) {
+        entry.voters = Some(voters.into());
+    }
+    let mut raft = machine(4, Recovered::default());
+    let append = Append {
+        term: Term(1),
+        round: 1,
+        prev_index: LogIndex(0),
+        prev_term: Term(0),
+        commit: LogIndex(3),
+        entries,
+    };
+    receive(&mut raft, 1, 1, Message::Append(append));
+    assert_eq!(raft.soft_state().role, Role::Follower);
 }
 
 #[test]
@@ -212,6 +250,63 @@ fn removed_leader_leads_until_its_removal_is_committed() {
     cluster.run(Duration::from_secs(10));
     assert_eq!(cluster.term(), term, "the removed one does not disturb");
     cluster.expect_commit(8, 100 * MS);
+}
+
+#[test]
+fn removed_leader_transfers_leadership_although_writes_go_on() {
+    let (mut cluster, leader) = elected(3, 0, 53);
+    change(&mut cluster, leader, VoterChange::remove(leader), 7);
+    for number in 100..115 {
+        cluster.propose(leader, number);
+        cluster.run(MS);
+    }
+    let successor = cluster.leader().expect("no election timeout has passed");
+    assert_eq!(cluster.raft(successor).stats().elections_by_transfer, 1);
+}
+
+#[test]
+fn leader_that_is_being_removed_begins_no_second_transfer() {
+    let (mut cluster, leader) = elected(3, 0, 53);
+    let to = others(&cluster, leader).pop();
+    change(&mut cluster, leader, VoterChange::remove(leader), 7);
+    cluster.step(leader, Input::Transfer { to });
+    let refused = TransferRefused::NotLeader { leader: None };
+    assert_eq!(cluster.nodes[&leader].transfers, [Err(refused)]);
+    cluster.run_until(15 * MS, |w| w.leader().is_some_and(|it| it != leader));
+}
+
+#[test]
+fn new_leader_waits_for_a_first_answer_before_it_refuses_a_change() {
+    let (mut cluster, old) = elected(3, 0, 53);
+    let [leader, late] = others(&cluster, old)[..] else {
+        unreachable!()
+    };
+    cluster.isolate(late);
+    cluster.step(old, Input::Transfer { to: Some(leader) });
+    cluster.run(20 * MS);
+    change(&mut cluster, leader, VoterChange::remove(old), 7);
+    assert_eq!(cluster.nodes[&leader].changes_refused, []);
+    assert!(!votes_in(&cluster, leader).is_joint());
+    cluster.run(400 * MS);
+    change(&mut cluster, leader, VoterChange::remove(old), 7);
+    let refused = &cluster.nodes[&leader].changes_refused;
+    assert_eq!(*refused, [ChangeRefused::NoMajority]);
+}
+
+#[test]
+fn voter_that_is_being_removed_is_no_transfer_target() {
+    let (mut cluster, leader) = elected(3, 0, 53);
+    let [goes, stays] = others(&cluster, leader)[..] else {
+        unreachable!()
+    };
+    change(&mut cluster, leader, VoterChange::remove(goes), 7);
+    for to in [Some(goes), None] {
+        cluster.step(leader, Input::Transfer { to });
+    }
+    cluster.run(30 * MS);
+    let answers = [Err(TransferRefused::Learner), Ok(stays)];
+    assert_eq!(cluster.nodes[&leader].transfers, answers);
+    assert_eq!(cluster.leader(), Some(stays));
 }
 
 #[test]

@@ -286,7 +286,7 @@ impl Cluster {
         raft.step(now, input, &self.witnesses, &mut out);
         assert!(raft.commit() >= commit && raft.commit() <= raft.last_index());
         assert!(raft.soft_state().term >= term);
-        let (role, is_voter) = (raft.soft_state().role, raft.voters().contains(node));
+        let (role, is_voter) = (raft.soft_state().role, raft.is_voter_in_log(node));
         let is_voter = is_voter && !raft.is_rebuilding();
         assert!(!is_voter || role != Role::Learner, "a voter may campaign");
         let due = raft.deadline();
@@ -317,23 +317,12 @@ impl Cluster {
                 let state = self.state_at(index);
                 self.step(node, Input::Compact { index, state });
             }
-            Output::Assembled {
-                from,
-                round,
-                snapshot,
-            } => {
-                let index = snapshot.meta().index;
-                assert_eq!(*snapshot.state(), self.state_at(index));
+            Output::Assembled(received) => {
+                let index = received.snapshot.meta().index;
+                assert_eq!(*received.snapshot.state(), self.state_at(index));
                 let applied = self.committed_log[..usize::try_from(index.0).unwrap()].to_vec();
                 self.slot(node).committed = applied;
-                self.step(
-                    node,
-                    Input::Install {
-                        from,
-                        round,
-                        snapshot,
-                    },
-                );
+                self.step(node, Input::Install(received));
             }
             Output::Rejected { .. } => self.slot(node).rejected += 1,
             Output::ChangeRefused { data: _, why } => self.slot(node).changes_refused.push(why),

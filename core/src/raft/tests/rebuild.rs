@@ -145,12 +145,11 @@ fn snapshot_records_repeat_that_a_rebuild_is_pending() {
     let install = |raft: &mut Raft, index| {
         let voters = (1..=3).map(n).collect();
         let snapshot = Snapshot::new(LogIndex(index), Term(4), voters, data(index));
-        let (from, round) = (n(1), 3);
-        let input = Input::Install {
-            from,
-            round,
+        let input = Input::Install(ReceivedSnapshot {
+            from: n(1),
+            round: 3,
             snapshot,
-        };
+        });
         let mut records = Vec::new();
         for output in do_step(raft, 40, input) {
             if let Output::Persist(record) = output {

@@ -136,25 +136,17 @@ fn snapshot_parts_are_assembled_and_offered_once() {
     let asked = receive(&mut raft, 5, 3, install(4, whole.part(0, 0)));
     assert!(asked.contains(&send(3, held(4, 9, 8))), "{asked:?}");
     let last = receive(&mut raft, 6, 3, install(4, whole.part(8, 4)));
-    let offer = Output::Assembled {
+    let received = ReceivedSnapshot {
         from: n(3),
         round: 9,
         snapshot: whole.clone(),
     };
+    let offer = Output::Assembled(received.clone());
     assert_eq!(last, [offer, send(3, held(4, 9, 10))]);
     let again = receive(&mut raft, 7, 3, install(4, whole.part(8, 4)));
     assert_eq!(again, [send(3, held(4, 9, 10))], "it could not be read");
 
-    let (from, round, snapshot) = (n(3), 9, whole.clone());
-    let out = do_step(
-        &mut raft,
-        8,
-        Input::Install {
-            from,
-            round,
-            snapshot,
-        },
-    );
+    let out = do_step(&mut raft, 8, Input::Install(received));
     let is_record = |output: &&Output| matches!(output, Output::Persist(_));
     assert_eq!(
         out.iter().filter(is_record).count(),

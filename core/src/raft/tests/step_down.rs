@@ -91,9 +91,15 @@ fn removed_leader_without_a_transfer_target_steps_down_and_notifies() {
     let (change, data) = (VoterChange::remove(n(1)), data(1));
     do_step(&mut raft, 1000, Input::Change { change, data });
     matched_by(&mut raft, &[1, 2, 3], 2);
-    do_step(&mut raft, 1000, propose([super::helpers::data(2)]));
-    assert_eq!(raft.last_index(), LogIndex(4), "nobody else holds all");
-    let mut out = matched_by(&mut raft, &[2, 3], 3);
+    let mut out = matched_by(&mut raft, &[2], 3);
+    let (from, message) = (n(3), append_reply(1, 1, matched(3)));
+    let draining = alloc::collections::BTreeSet::from([n(2), n(3)]);
+    raft.step(
+        at(1000),
+        Input::Received { from, message },
+        &draining,
+        &mut out,
+    );
     out.retain(is_step_down);
     assert_eq!(
         out,

@@ -74,6 +74,34 @@ fn default_transfer_target_is_the_most_up_to_date_voter() {
 }
 
 #[test]
+fn default_transfer_target_is_a_connected_voter() {
+    let mut cluster = Cluster::new(3, 0, 33);
+    let leader = cluster.elect();
+    let [node, target] = others(&cluster, leader)[..] else {
+        unreachable!()
+    };
+    cluster.run(100 * MS);
+    cluster.isolate(node);
+    cluster.step(leader, Input::PeerDown { node, dead: false });
+    transfer(&mut cluster, leader, None);
+    cluster.run_until(20 * MS, |w| w.leader() == Some(target));
+}
+
+#[test]
+fn transfer_target_that_has_just_begun_to_drain_takes_over_and_passes_leadership_on() {
+    let mut cluster = Cluster::new(3, 0, 33);
+    let leader = cluster.elect();
+    let [target, last] = others(&cluster, leader)[..] else {
+        unreachable!()
+    };
+    cluster.witnesses.insert(leader);
+    transfer(&mut cluster, leader, Some(target));
+    cluster.step(target, Input::Draining(true));
+    cluster.run_until(10 * MS, |w| w.leader() == Some(target));
+    cluster.run_until(200 * MS, |w| w.leader() == Some(last));
+}
+
+#[test]
 fn crashed_transfer_target_costs_one_election_timeout() {
     let mut cluster = Cluster::new(3, 0, 34);
     let leader = cluster.elect();
