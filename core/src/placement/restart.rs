@@ -11,7 +11,7 @@
 //!   five or more with one to spare.
 //! * I2. The plan ends at the first condition that does not hold in time, and says which.
 //! * I3. Outside a pause, the plan ends at once if a node has not stopped yet, and the live voters
-//!   are no majority without it.
+//!   whose disks do not stall are no majority without it.
 //! * I4. The plan does not advance while a node that it has restarted is suspected or dead: the new
 //!   build may fail later than `verify`.
 
@@ -123,7 +123,8 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     // A node that has restarted by itself in the meantime is not restarted again, but must be
     // healthy.
     let is_done = |peer: Peer| healthy_successor(peer, cluster).is_some();
-    let is_due = |peer: &&Peer| !is_done(**peer) && !cluster.has_left(peer.node);
+    let is_gone = |node| cluster.has_left(node) || cluster.state.removed().contains_key(&node);
+    let is_due = |peer: &&Peer| !is_done(**peer) && !is_gone(peer.node);
     let waiting = plan.schedule.nodes.iter().filter(is_due);
     let order = |peer: &&Peer| {
         let votes = cluster.voters.contains(peer.node);
@@ -142,13 +143,14 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     }
 }
 
-/// Why the boot whose turn it is must not stop after all: other voters have died while it hands
+/// Why the boot whose turn it is must not stop after all: other voters have failed while it hands
 /// over its work (I3).
 fn needed_for_quorum(peer: Peer, cluster: &Cluster<'_>) -> Option<RestartEnd> {
     let (node, members) = (peer.node, cluster.membership);
+    let works = |it: Member| it.state.is_live() && !is_stalled(cluster, it.peer());
     // A new leader may not know a voter yet.
-    let may_live = |other| members.member(other).is_none_or(|it| it.state.is_live());
-    let (is_needed, too_few) = count_without(node, 0, cluster, may_live);
+    let may_work = |other| members.member(other).is_none_or(works);
+    let (is_needed, too_few) = count_without(node, 0, cluster, may_work);
     (is_needed && cluster.is_live(peer)).then_some(too_few)
 }
 
@@ -172,12 +174,14 @@ fn count_without(
     (cluster.voters.contains(node) && healthy < needed, too_few)
 }
 
-/// Whether a node is alive and not suspected, does not drain, has no stalled disk and, if it votes,
-/// follows the log.
+/// Whether a node is alive and not suspected, does not drain, stays in the cluster, has no stalled
+/// disk and, if it votes, follows the log.
 fn is_healthy(node: NodeId, cluster: &Cluster<'_>) -> bool {
     let is_alive = |member: Member| {
         let is_alive = member.state == State::Alive || node == cluster.me.node;
         is_alive && !cluster.is_draining(member.peer()) && !is_stalled(cluster, member.peer())
     };
-    !cluster.behind.contains(&node) && cluster.membership.member(node).is_some_and(is_alive)
+    !cluster.behind.contains(&node)
+        && !cluster.is_removed_or_leaving(node)
+        && cluster.membership.member(node).is_some_and(is_alive)
 }

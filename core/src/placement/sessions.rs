@@ -11,6 +11,7 @@
 //! * I1: the leader takes no bucket from a living owner. The owner hands it over by itself, when it
 //!   drains or the bucket has a target. A draining node gets nothing. As a backup it is replaced
 //!   by a target, so that the bucket never has a single copy, unless no node can be the target.
+//!   That waits while a replica's disk stalls: it serves the bucket only until the epoch changes.
 //! * I2: an owner that the leader does not know may be alive: a leader that has just started knows
 //!   no members yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
@@ -90,6 +91,12 @@ impl SessionPlacement {
         let lags = |it: &Peer| is_stalled(cluster, *it) || review.is_behind(it.node);
         plan.in_doubt = review.outage.in_doubt(cluster).map(|it| it.0).collect();
         plan.lagging = members.values().map(Member::peer).filter(lags).collect();
+        plan.stalled = plan
+            .lagging
+            .iter()
+            .copied()
+            .filter(|it| is_stalled(cluster, *it))
+            .collect();
         if placement.pause.is_some() {
             *self = SessionPlacement::default();
             return self.propose(plan.replace_restarted(buckets), review);
@@ -157,6 +164,8 @@ struct Plan<'a> {
     in_doubt: BTreeSet<NodeId>,
     /// Nodes that do not follow the log, and so would not learn of a new bucket (I4).
     lagging: BTreeSet<Peer>,
+    /// Those of them whose disks stall (I1).
+    stalled: BTreeSet<Peer>,
     /// Buckets that have a target lose it (I5).
     cancels_moves: bool,
     /// The lowest cost of any new backup, by the zone of the owner. A bucket whose backup costs no
@@ -173,6 +182,7 @@ impl<'a> Plan<'a> {
             draining: BTreeSet::new(),
             in_doubt: BTreeSet::new(),
             lagging: BTreeSet::new(),
+            stalled: BTreeSet::new(),
             cancels_moves: false,
             least_costs: BTreeMap::new(),
         }
@@ -260,8 +270,11 @@ impl<'a> Plan<'a> {
             let cancelled = bucket.filter(|it| it.target.is_some() && self.cancels_moves);
             return cancelled.map(|it| with_target(number, it, None));
         }
-        if let (Some(owner), Some(_draining), Some(bucket)) = (owner, backup, bucket) {
+        if let (Some(owner), Some(draining), Some(bucket)) = (owner, backup, bucket) {
             let target = bucket.target;
+            if target.is_none() && [owner, draining].iter().any(|it| self.stalled.contains(it)) {
+                return None;
+            }
             // A healthy target stays, so the members need not be scanned.
             if target
                 .and_then(|it| self.member(it.peer))
@@ -579,6 +592,21 @@ mod tests {
             backups(&state).values().sum::<usize>(),
             usize::from(BUCKETS)
         );
+    }
+
+    #[test]
+    fn drain_changes_no_bucket_that_has_a_stalled_replica() {
+        let (mut state, members) = (ControlState::default(), members(&[1, 3, 5, 7], &[]));
+        settle(&mut state, &members);
+        for (node, changes_others) in [(1, false), (3, true)] {
+            let stalled = members[&NodeId(node)].peer();
+            let mut plan = Plan::new(&members, state.buckets(), true);
+            plan.draining.insert(members[&NodeId(1)].peer());
+            plan.stalled.insert(stalled);
+            let placed = plan.placements(state.buckets());
+            assert_eq!(!placed.is_empty(), changes_others);
+            assert!(placed.iter().all(|it| it.owner != stalled));
+        }
     }
 
     #[test]

@@ -481,6 +481,27 @@ mod voters {
     }
 
     #[test]
+    fn finished_change_does_not_delay_the_same_change_again() {
+        let mut fixture = voter_management(&[1, 2], 3);
+        (2..=3).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        assert_eq!(step(&mut fixture, 1, leading), change(&[], &[3]));
+        fixture.owners.voters = Voters::of(set(&[1, 2, 3]));
+        assert_eq!(step(&mut fixture, 1, tick), None);
+        fixture.owners.voters = Voters::of(set(&[1, 2]));
+        assert_eq!(step(&mut fixture, 1, tick), change(&[], &[3]));
+    }
+
+    #[test]
+    fn change_that_met_a_leadership_transfer_is_proposed_again_soon() {
+        let mut fixture = voter_management(&[1, 2], 3);
+        (2..=3).for_each(|node| drop(step(&mut fixture, 0, alive(node, None))));
+        assert_eq!(step(&mut fixture, 1, leading), change(&[], &[3]));
+        let transfers = refused(ChangeRefused::HandingOver);
+        assert_eq!(step(&mut fixture, 1, transfers), None);
+        assert_eq!(step(&mut fixture, 2, tick), change(&[], &[3]));
+    }
+
+    #[test]
     fn lagging_learner_is_skipped_for_promotion_and_retried() {
         let behind = |node| refused(ChangeRefused::Behind(NodeId(node)));
         let mut fixture = voter_management(&[1, 2], 3);
@@ -2136,10 +2157,43 @@ mod restarts {
     }
 
     #[test]
+    fn restart_stops_when_the_disk_of_another_voter_stalls_during_a_turn() {
+        let mut cluster = Cluster::new(&[1, 2, 3]);
+        assert_eq!(cluster.at(1), Ok(Some(2)));
+        let gossip = &mut cluster.fixture.owners.gossip;
+        gossip.set_entry(peer(3, 1), STALLED_KEY.into(), Vec::new().into());
+        assert!(matches!(
+            cluster.at(2),
+            Err(RestartEnd::TooFewVoters { .. })
+        ));
+    }
+
+    #[test]
     fn node_that_restarts_by_itself_is_not_restarted_again() {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         cluster.restarted(2);
         assert_eq!(cluster.at(1), Ok(Some(3)));
+    }
+
+    #[test]
+    fn restart_waits_for_a_node_that_is_leaving_and_skips_a_removed_one() {
+        let mut cluster = Cluster::new(&[1, 2, 3, 4]);
+        cluster.fixture.owners.voters = Voters::of(set(&[1, 2, 3]));
+        let node = NodeId(4);
+        cluster.fixture.owners.leaving.insert(node);
+        assert_eq!(cluster.at(1), Ok(None));
+        cluster.fixture.owners.leaving.clear();
+        cluster.index += 1;
+        (cluster.fixture.owners).apply(cluster.index, Command::RemoveNode { node });
+        assert_eq!(cluster.at(2), Ok(Some(2)));
+    }
+
+    #[test]
+    fn removed_node_that_still_votes_does_not_count_as_healthy() {
+        let (mut cluster, node) = (Cluster::new(&[1, 2, 3]), NodeId(2));
+        cluster.index += 1;
+        (cluster.fixture.owners).apply(cluster.index, Command::RemoveNode { node });
+        assert_eq!(cluster.at(1), Ok(None));
     }
 
     #[test]

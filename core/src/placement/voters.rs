@@ -43,7 +43,7 @@ use crate::membership::{Member, State};
 use crate::quorum::majority;
 use crate::settings::{secs, settings};
 use crate::time::{Time, Wake};
-use crate::voters::{ChangeRefused, VOTERS_MAX, VoterChange, Voters};
+use crate::voters::{ChangeRefused, VOTERS_MAX, VoterChange};
 
 /// A learner that could not become a voter, because it lags or is not reached, is passed over for
 /// this long.
@@ -86,8 +86,8 @@ pub(super) struct VoterManagement {
     kept_for: BTreeMap<NodeId, Time>,
     /// Learners that are passed over, and until when.
     not_ready: BTreeMap<NodeId, Time>,
-    /// When a change was proposed, and the voters it is to replace.
-    proposed: Option<(Time, Voters)>,
+    /// When the pending change is proposed again.
+    retry_at: Option<Time>,
 }
 
 impl VoterManagement {
@@ -101,27 +101,31 @@ impl VoterManagement {
     }
 
     pub(super) fn step_down(&mut self) {
-        (self.proposed, self.unbalanced) = (None, None);
+        (self.retry_at, self.unbalanced) = (None, None);
         self.not_ready.clear();
     }
 
-    /// Raft refuses a change. True when another one is to be proposed at once.
+    /// Raft refuses a change. True when the next review is due at once.
     pub(super) fn on_refused(&mut self, now: Time, why: ChangeRefused) -> bool {
         match why {
             ChangeRefused::Unreached(node)
             | ChangeRefused::Behind(node)
             | ChangeRefused::Leaving(node) => {
                 self.not_ready.insert(node, now + NOT_READY);
-                self.proposed = None;
+                self.retry_at = None;
                 true
             }
             // The commit that ends the change under way is the moment to propose again.
             ChangeRefused::Pending => {
-                self.proposed = None;
+                self.retry_at = None;
                 false
             }
-            ChangeRefused::HandingOver
-            | ChangeRefused::AlreadySo
+            // If the transfer fails, no input reports that.
+            ChangeRefused::HandingOver => {
+                self.retry_at = Some(now + NOT_READY);
+                true
+            }
+            ChangeRefused::AlreadySo
             | ChangeRefused::NobodyLeft
             | ChangeRefused::TooMany
             | ChangeRefused::NoMajority => false,
@@ -134,11 +138,8 @@ impl VoterManagement {
         if cluster.voters.is_joint() {
             return;
         }
-        if let Some((at, old)) = &self.proposed
-            && now.since(*at) < RETRY
-            && old == cluster.voters
-        {
-            return review.wake(*at + RETRY, Wake::VoterManagement);
+        if let Some(at) = self.retry_at.filter(|at| now < *at) {
+            return review.wake(at, Wake::VoterManagement);
         }
         self.not_ready.retain(|_, until| now < *until);
         let (mut dead, mut later) = (BTreeSet::new(), Vec::new());
@@ -160,7 +161,7 @@ impl VoterManagement {
             later.push(end);
         }
         if let Some(change) = change {
-            self.proposed = Some((now, cluster.voters.clone()));
+            self.retry_at = Some(now + RETRY);
             review.wake(now + RETRY, Wake::VoterManagement);
             return review.propose(Command::ChangeVoters(change));
         }
@@ -191,7 +192,7 @@ impl VoterManagement {
             let demoted = demoted.filter(|node| !(is_swap && is_witness(**node)));
             self.kept_for.extend(demoted.map(|node| (*node, until)));
             self.voters.clone_from(voters);
-            self.unbalanced = None;
+            (self.retry_at, self.unbalanced) = (None, None);
         }
         self.kept_for.retain(|node, until| {
             let member = cluster.membership.member(*node);
