@@ -157,6 +157,7 @@ impl Analyser {
             reads,
             writes,
             to_owner,
+            needs_database: true,
             ..Request::default()
         }
     }

@@ -447,13 +447,16 @@ const LATENCY_MAX: i32 = 36 * 256;
 /// unknown.
 fn log2(value: u128) -> i32 {
     let value = u64::try_from(value).unwrap_or(u64::MAX).max(1);
+    i32::from(log2_of_positive(value)).max(1)
+}
+
+const fn log2_of_positive(value: u64) -> u16 {
     let whole = value.ilog2();
     // The mantissa without its leading one, in 16 bits.
     let above = ((value << (63 - whole)) >> 47) & 0xffff;
     // The chord between two powers of two, and the bulge of the logarithm over it.
     let bulge = (((above * (65_536 - above)) >> 16) * 22_713) >> 16;
-    let log = (u64::from(whole) << 8) + ((above + bulge) >> 8);
-    i32::try_from(log).unwrap_or(LATENCY_MAX).max(1)
+    ((whole as u16) << 8) + ((above + bulge) >> 8) as u16
 }
 
 /// The inverse of `log2`, by linear interpolation: at most 6 % too large.
@@ -463,28 +466,11 @@ pub(super) fn exp2(log: i32) -> u64 {
 }
 
 /// 256 times the binary logarithm of 1 to 256.
-static LOGS: [u16; 256] = logs();
-
-const fn logs() -> [u16; 256] {
-    // Squaring the mantissa shifts one more bit of the logarithm into its whole part.
-    let mut logs = [0; 256];
-    let mut index = 0;
+static LOGS: [u16; 256] = {
+    let (mut logs, mut index) = ([0; 256], 0);
     while index < 256 {
-        let value = index as u64 + 1;
-        let whole = value.ilog2();
-        let mut mantissa = value << (31 - whole);
-        let (mut fraction, mut bit) = (0, 0);
-        while bit < 8 {
-            mantissa = (mantissa * mantissa) >> 31;
-            fraction <<= 1;
-            if mantissa >= 1 << 32 {
-                fraction |= 1;
-                mantissa >>= 1;
-            }
-            bit += 1;
-        }
-        logs[index] = (whole as u16) << 8 | fraction;
+        logs[index] = log2_of_positive(index as u64 + 1);
         index += 1;
     }
     logs
-}
+};

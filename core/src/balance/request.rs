@@ -20,6 +20,9 @@ pub struct Request {
     pub writes: Vec<String>,
     /// The request may change any table, so it goes to the node that owns all tables.
     pub to_owner: bool,
+    /// It needs a database even if it names no table, as `SELECT now()` does. So it goes to a node
+    /// that serves some table, once any does.
+    pub needs_database: bool,
     /// A busy node gets only the more urgent requests. `Critical` requests ignore its load, and so
     /// may use the headroom that the other priorities leave.
     pub priority: Priority,
@@ -39,6 +42,7 @@ impl Default for Request {
             reads: Vec::new(),
             writes: Vec::new(),
             to_owner: false,
+            needs_database: false,
             priority: Priority::Normal,
             affinity: None,
             key: None,

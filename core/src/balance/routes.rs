@@ -77,6 +77,8 @@ pub struct Routes<H> {
     /// One for each target of the snapshot, at the same index.
     pub(super) nodes: Vec<Node<H>>,
     pub(super) any: Group,
+    /// The nodes that serve some table.
+    databases: Group,
     tables: Arc<Tables>,
     /// One for each set of nodes in `tables`.
     groups: Vec<Group>,
@@ -189,6 +191,7 @@ impl<H> Routes<H> {
             began: now,
             nodes: Vec::new(),
             any: Group::default(),
+            databases: Group::default(),
             tables: Arc::default(),
             groups: Vec::new(),
             senders: BTreeMap::new(),
@@ -272,6 +275,8 @@ impl<H> Routes<H> {
             }
         }
         routes.any = routes.group(0..routes.nodes.len());
+        routes.databases =
+            routes.group((0..routes.nodes.len()).filter(|it| routes.is_database(*it)));
         let sets = routes.tables.sets();
         routes.groups = sets.map(|it| routes.group(it.iter().copied())).collect();
         let compares_all = |turns| routes.compares_all(turns);
@@ -484,6 +489,14 @@ impl<H> Routes<H> {
         Ok(only)
     }
 
+    fn is_database(&self, index: usize) -> bool {
+        !self.snapshot.targets()[index].offer.tables.is_empty()
+    }
+
+    fn needs_database(&self, request: &Request) -> bool {
+        request.needs_database && !self.tables.is_empty()
+    }
+
     /// Whether a node has all tables that a request reads.
     fn has_all(&self, index: usize, tables: &[String]) -> bool {
         let has = |name: &String| self.snapshot.targets()[index].offer.find(name).is_some();
@@ -573,7 +586,11 @@ impl<H> Routes<H> {
             true => &[],
             false => request.reads.as_slice(),
         };
-        let (mut preferred, mut all) = (None, &self.any);
+        let mut preferred = None;
+        let mut all = match self.needs_database(request) {
+            true => &self.databases,
+            false => &self.any,
+        };
         // Backwards, so that the groups of the first table with an owner remain.
         for name in reads.iter().rev() {
             let Some(table) = self.tables.get(name) else {
@@ -639,7 +656,10 @@ impl<H> Routes<H> {
         peer: Peer,
     ) -> Option<Pick<'_, H>> {
         let index = self.snapshot.index(peer)?;
-        if self.snapshot.targets()[index].is_draining() || !self.has_all(index, &request.reads) {
+        if self.snapshot.targets()[index].is_draining()
+            || !self.has_all(index, &request.reads)
+            || self.needs_database(request) && !self.is_database(index)
+        {
             return None;
         }
         // The node may be the owner, which stays fit while the replicas are busy.

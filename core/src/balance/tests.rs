@@ -560,6 +560,21 @@ fn prefix_covers_the_tables_that_other_nodes_name() {
 }
 
 #[test]
+fn query_without_a_table_avoids_nodes_that_serve_none() {
+    let mut table = Table::of(3);
+    let query = Request {
+        needs_database: true,
+        ..ANY()
+    };
+    assert_eq!(table.shares(&query, 6, 3), [2, 2, 2]);
+    table.learn([1, 3].map(|node| offered(node, [has(None, &["orders"])])));
+    assert_eq!(table.shares(&query, 6, 3), [3, 0, 3]);
+    assert_eq!(table.shares(&ANY(), 6, 3), [2, 2, 2]);
+    let sticky = table.routes.pick_sticky(&query, Time::ZERO, 0, peer(2));
+    assert!(sticky.is_none());
+}
+
+#[test]
 fn request_for_several_tables_needs_one_node_with_all_of_them() {
     let mut table = Table::of(3);
     table.learn([

@@ -314,6 +314,15 @@ impl Scanner<'_> {
         if may_be_sqlite && rest.starts_with(b"(") && has_parameter() {
             return Err(Unknown::Ambiguous("a parameter before a parenthesis"));
         }
+        if self.dialect == SqlDialect::Generic {
+            let is = |it: &str| word.eq_ignore_ascii_case(it.as_bytes());
+            if is("sql_calc_found_rows") || word.ends_with(b":") && rest.starts_with(b"=") {
+                return Err(Unknown::Ambiguous("what changes the session in MySQL"));
+            }
+            if (is("q") || is("nq")) && rest.starts_with(b"'") {
+                return Err(Unknown::Ambiguous("a string with a delimiter of its own"));
+            }
+        }
         let is_literal = self.begins_item()
             && LITERAL_WORDS.iter().any(|it| word.eq_ignore_ascii_case(it))
             && matches!(rest.trim_ascii_start().first(), Some(b',' | b')'));

@@ -242,6 +242,40 @@ fn is_clause_keyword(name: &Ident) -> bool {
     name.quote_style.is_none() && (is("from") || is("into"))
 }
 
+/// The tables and subqueries of a FROM clause that may have this name.
+fn factors_called<'a>(
+    from: &'a [TableWithJoins],
+    called: &[ObjectNamePart],
+) -> Vec<&'a TableFactor> {
+    let mut fitting = Vec::new();
+    let mut left: Vec<&TableWithJoins> = from.iter().collect();
+    while let Some(joined) = left.pop() {
+        let joins = joined.joins.iter().map(|join| &join.relation);
+        for factor in std::iter::once(&joined.relation).chain(joins) {
+            let fits = match factor {
+                TableFactor::Table {
+                    alias: Some(it), ..
+                }
+                | TableFactor::Derived {
+                    alias: Some(it), ..
+                } => called
+                    .last()
+                    .is_some_and(|last| is_word(last, &it.name.value)),
+                TableFactor::Table { name, .. } => end_alike(&name.0, called),
+                TableFactor::NestedJoin {
+                    table_with_joins, ..
+                } => {
+                    left.push(table_with_joins);
+                    false
+                }
+                _ => false,
+            };
+            fitting.extend(fits.then_some(factor));
+        }
+    }
+    fitting
+}
+
 /// Whether two names agree in the parts that both have: `t` and `live.t`, but not `archive.t` and
 /// `live.t`.
 fn end_alike(a: &[ObjectNamePart], b: &[ObjectNamePart]) -> bool {
@@ -338,32 +372,11 @@ impl Finder<'_> {
     /// Marks as written the table that has this name in the FROM clause. If several fit, only the
     /// database can tell: it knows their columns and the default schema.
     fn write_called(&mut self, from: &[TableWithJoins], called: &[ObjectNamePart]) -> Flow {
-        let mut fitting = Vec::new();
-        let mut left: Vec<&TableWithJoins> = from.iter().collect();
-        while let Some(joined) = left.pop() {
-            let joins = joined.joins.iter().map(|join| &join.relation);
-            for factor in std::iter::once(&joined.relation).chain(joins) {
-                let fits = match factor {
-                    TableFactor::Table {
-                        alias: Some(it), ..
-                    } => called
-                        .last()
-                        .is_some_and(|last| is_word(last, &it.name.value)),
-                    TableFactor::Table { name, .. } => end_alike(&name.0, called),
-                    TableFactor::NestedJoin {
-                        table_with_joins, ..
-                    } => {
-                        left.push(table_with_joins);
-                        false
-                    }
-                    _ => false,
-                };
-                fitting.extend(fits.then_some(factor));
+        match factors_called(from, called)[..] {
+            [] | [TableFactor::Derived { .. }] => {
+                ControlFlow::Break(Unknown::Other("it changes a table not in its FROM"))
             }
-        }
-        match fitting[..] {
             [factor] => self.write_factor(factor),
-            [] => ControlFlow::Break(Unknown::Other("it changes a table not in its FROM")),
             _ => ControlFlow::Break(Unknown::Other(
                 "several tables have the name that it changes",
             )),
@@ -413,6 +426,20 @@ impl Finder<'_> {
                 }
             }
             tables = using;
+        }
+        let is_alias = |target: &TableWithJoins| match (&target.relation, &delete.using) {
+            (
+                TableFactor::Table {
+                    name, alias: None, ..
+                },
+                Some(using),
+            ) => factors_called(using, &name.0)
+                .iter()
+                .any(|it| matches!(it, TableFactor::Table { alias: Some(_), .. })),
+            _ => false,
+        };
+        if self.dialect == SqlDialect::Generic && from.iter().any(is_alias) {
+            return ControlFlow::Break(Unknown::Ambiguous("a DELETE from an alias"));
         }
         if called.is_empty() {
             return from.iter().try_for_each(|tables| self.write_joined(tables));
