@@ -208,6 +208,14 @@ async fn drain_waits_for_a_prepared_transaction() {
         let early = cluster.ask("drain", "n2 --timeout 3s").await;
         let text = early.expect_err("its commit fails");
         assert!(text.contains("transactions to finish"), "{text}");
+        second.end_drain().await.expect("a quorum");
+        let end = async {
+            wait_for_status(second, |_| second.is_draining().then_some(())).await;
+            second.end_drain().await.expect("a quorum");
+        };
+        let (ended, ()) = tokio::join!(cluster.ask("drain", "n2"), end);
+        let text = ended.expect_err("it serves again");
+        assert!(text.contains("its drain was ended"), "{text}");
         may_commit.store(true, Ordering::Relaxed);
         cluster.ask("drain", "n2").await.expect("it commits");
         assert_eq!(second.get_all_metrics().oldest_in_doubt, None);

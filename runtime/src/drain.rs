@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::or;
+use quorate_core::control::Command::Placement;
 use quorate_core::control::{self, PlacementCommand};
 use quorate_core::membership::Member;
 use quorate_core::node::{Answer, Command, Refusal};
@@ -46,7 +47,7 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
             }
         };
         let handed_over = async {
-            if decide(context, PlacementCommand::Drain { peer }).await {
+            if decide(context, Placement(PlacementCommand::Drain { peer })).await {
                 or(hand_over(context, |_| {}), nobody_is_left).await;
             }
         };
@@ -64,7 +65,7 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
         && view.placement.draining.get(&view.status.me.node) != Some(&view.status.me.boot)
     {
         let peer = view.status.me;
-        let ended = decide(context, PlacementCommand::EndDrain { peer });
+        let ended = decide(context, Placement(PlacementCommand::EndDrain { peer }));
         let _no_quorum = runtime.within(timeout, ended).await;
     }
     Some(answer)
@@ -102,8 +103,11 @@ fn can_hand_over<S: Runtime>(context: &NodeContext<S>) -> bool {
 }
 
 /// Proposes a command, and waits until the view shows it. Returns whether it took effect.
-async fn decide<S: Runtime>(context: &NodeContext<S>, command: PlacementCommand) -> bool {
-    let (request, command) = (None, control::Command::Placement(command));
+pub(crate) async fn decide<S: Runtime>(
+    context: &NodeContext<S>,
+    command: control::Command,
+) -> bool {
+    let request = None;
     let answer = context.command(Command::Propose { request, command }).await;
     let Some(Ok(Answer::Applied { index, outcome })) = answer else {
         return false;

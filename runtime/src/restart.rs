@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_lite::FutureExt;
+use quorate_core::control;
 use quorate_core::id::LogIndex;
 
 use crate::certificate_monitor::are_files_in_doubt;
@@ -88,8 +89,10 @@ pub(crate) async fn run<S: Runtime>(
             serving.refuse(plan);
             context.runtime.sleep(REFUSE).await;
             let _late = answered().await;
+            // A node that was cut off may have applied its turn, but not yet the end of the plan.
+            let is_current = drain::decide(&context, control::Command::Barrier).await;
             // Meanwhile a link may have failed, or the node may have got sessions.
-            if !is(|view| view.is_only_bridge) && drain::is_handed_over(&context) {
+            if is_current && !is(|view| view.is_only_bridge) && drain::is_handed_over(&context) {
                 return;
             }
             serving.serve_again(plan);

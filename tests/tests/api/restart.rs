@@ -327,15 +327,12 @@ async fn node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it<S: R
     }
 }
 
-async fn node_whose_turn_has_begun_does_not_restart_during_a_pause<S: Runtime>() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
-    let (turns, turn) = async_channel::unbounded();
-    let all = three::<S>(&test_cluster, &turns).await;
-    let leads = leader(&all[0]).await;
-    let due = all.iter().find(|it| it.me().node != leads).expect("two");
+/// Begins a restart of `due` alone. It waits in its turn until the returned request is dropped.
+async fn hold_in_its_turn<S: Runtime>(
+    due: &ClusterNetworkManager<S>,
+    voter: &ClusterNetworkManager<S>,
+) -> impl Sized + use<S> {
     let (node, mut events) = (due.me().node, due.subscribe_to_events());
-    // An unanswered request holds the node in its turn until the pause has begun.
     let request = due.request(node, b"x", MessagePriority::Normal, TIMEOUT);
     assert!(poll_once(request).await.is_none());
     let request = due.messages().try_next().expect("a request");
@@ -343,11 +340,44 @@ async fn node_whose_turn_has_begun_does_not_restart_during_a_pause<S: Runtime>()
         nodes: Some(vec![node]),
         ..Restart::default()
     };
-    due.rolling_restart(restart).await.expect("a quorum");
+    voter.rolling_restart(restart).await.expect("a quorum");
     event::<S, _>(&mut events, "its turn", |event| {
         matches!(event, ClusterEvent::Drained { restart: Some(_) }).then_some(())
     })
     .await;
+    request
+}
+
+#[tokio::test]
+async fn node_whose_turn_has_begun_does_not_restart_while_it_reaches_no_quorum() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (turns, turn) = async_channel::unbounded();
+    let voter = start_among::<TokioRuntime>(&test_cluster, (1, 1), Vec::new(), &turns).await;
+    let seeds = Vec::from_iter(voter.local_addr());
+    let due = start_among::<TokioRuntime>(&test_cluster, (2, 1), seeds, &turns).await;
+    members(&voter, 2).await;
+    let request = hold_in_its_turn(&due, &voter).await;
+    voter.shutdown().await;
+    drop(request);
+
+    let has_tried = || due.get_all_metrics().node.control.commands_unanswered > 0;
+    wait_for_status(&due, |_| (has_tried() || !turn.is_empty()).then_some(())).await;
+    assert!(turn.is_empty(), "it restarts without a quorum");
+    let seeds = Vec::from_iter(due.local_addr());
+    let _voter = start_among::<TokioRuntime>(&test_cluster, (1, 1), seeds, &turns).await;
+    let hooked = with_timeout(&TokioRuntime::default(), "the hook", turn.recv()).await;
+    assert_eq!(hooked, Ok(2));
+}
+
+async fn node_whose_turn_has_begun_does_not_restart_during_a_pause<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
+    let (turns, turn) = async_channel::unbounded();
+    let all = three::<S>(&test_cluster, &turns).await;
+    let leads = leader(&all[0]).await;
+    let due = all.iter().find(|it| it.me().node != leads).expect("two");
+    let (node, request) = (due.me().node, hold_in_its_turn(due, due).await);
     let pause = due.pause_placement(Duration::from_secs(600)).await;
     let pause = pause.expect("a quorum");
     drop(request);

@@ -502,8 +502,12 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
                 |it: &Value| it["node"] == drained.0 && (it["leads"] == true || holds_roles(it));
             let is_current =
                 [&cluster, &own].map(|it| it["applied"].as_u64() >= Some(index)) == [true; 2];
+            let drains = |it: &Value| it["node"] == drained.0 && it["drains"] == true;
+            if is_current && !members_of(&own).any(drains) {
+                return Ok(None);
+            }
             if is_current && !has_sessions && !has_work && !members_of(&cluster).any(is_busy) {
-                return Ok::<_, Box<dyn std::error::Error>>(cluster);
+                return Ok::<_, Box<dyn std::error::Error>>(Some(cluster));
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -518,7 +522,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         format!("cannot check whether {drained} may stop: {error}. It {keeps_draining}")
     };
     let after = timeout(options.timeout, handed_over).await.map_err(late)?;
-    let after = after.map_err(|it| unchecked(&*it))?;
+    let ended = || format!("do not stop {drained}: its drain was ended, or it has restarted");
+    let after = after.map_err(|it| unchecked(&*it))?.ok_or_else(ended)?;
     if cluster(&itself).await.map_err(|it| unchecked(&*it))?["only_bridge"] == true {
         return Err(format!(
             "{drained} is drained, but do not stop it: the other voters reach each other only \

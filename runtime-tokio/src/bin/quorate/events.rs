@@ -43,7 +43,7 @@ pub(crate) struct Restart {
     /// How long the restart of one node may take.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "2m")]
     timeout: Duration,
-    /// Cancel the rolling restart. A node whose turn has begun still restarts.
+    /// Cancel the rolling restart. A node that has already handed its work over still restarts.
     #[arg(long)]
     cancel: bool,
 }
@@ -171,7 +171,14 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
             Ordering::Equal => Value::Null,
             Ordering::Greater => return Err("it has ended, and another restart has begun".into()),
         };
+        let current = members.iter().find(|it| progress["current"] == it.node.0);
+        let is_back = current.is_some_and(|old| {
+            let is_new = |it: &Value| it["boot"].as_u64() > Some(old.peer().boot);
+            members_of(&page)
+                .any(|it| it["node"] == old.node.0 && it["state"] == "alive" && is_new(it))
+        });
         if let Some(progress) = progress.as_object_mut() {
+            progress.insert("back".into(), is_back.into());
             progress.insert("skipped".into(), skipped.clone().into());
             progress.insert("paused".into(), page["pause"].is_u64().into());
         }
@@ -197,8 +204,11 @@ fn bar(progress: &Value, all: usize) -> String {
     let current = progress["current"].as_u64();
     let what = match (progress["end"].as_str(), current) {
         (Some(end), _) => end.to_owned(),
+        (None, _) if progress["paused"] == true => "waiting for the end of a pause".to_owned(),
+        (None, Some(node)) if progress["back"] == true => {
+            format!("n{node} is back; waiting until the cluster has stayed healthy")
+        }
         (None, Some(node)) => format!("n{node} restarts"),
-        (None, None) if progress["paused"] == true => "waiting for the end of a pause".to_owned(),
         (None, None) => "waiting until the cluster can spare the next node".to_owned(),
     };
     let (full, empty) = ("#".repeat(done), "-".repeat(all - done));
