@@ -19,13 +19,13 @@ use crate::discovery::sources::{self, Discovery, Resolver};
 use crate::disk::{Disk, FileDisk};
 use crate::error::StartError;
 use crate::handle::{ClusterNetworkManager, Setup};
-use crate::holder::{Holder, Name};
+use crate::holder::Holder;
 use crate::identity::{Identity, IdentityError};
 use crate::last_boot::{self, LastBoot};
 use crate::link::external::{Authorizer, Operation};
 use crate::participant::{AnyParticipant, Participant};
 use crate::recorder::Recording;
-use crate::recovery::{self, Survivor};
+use crate::recovery::{StoppedNode, Survivor};
 use crate::restart::{self, RestartMethod};
 use crate::runtime::Runtime;
 use crate::sql::{Analyser, SqlDialect};
@@ -317,6 +317,8 @@ impl<S: Runtime> Builder<S> {
     /// then the node may fail to start.
     ///
     /// The builder needs the identity of the node, so that it never abandons the log of another.
+    /// Before the cluster's first start, empty the directory instead: the other initial voters
+    /// would take a node that is being rebuilt for a member of an existing cluster.
     ///
     /// # Errors
     /// [`StartError`]; [`DiskError::Whole`](crate::DiskError::Whole) when there is nothing to
@@ -325,9 +327,11 @@ impl<S: Runtime> Builder<S> {
     pub async fn rebuild(self) -> Result<(), StartError> {
         let mut token = [0; 8];
         token.copy_from_slice(&self.runtime.entropy()[..8]);
-        let (name, mut log, _, last_boot) = self.stopped().await?;
-        let token = u64::from_le_bytes(token);
-        Ok(crate::disk::rebuild(log.as_mut(), &name, token, &last_boot).await?)
+        Ok(self
+            .stopped()
+            .await?
+            .rebuild(u64::from_le_bytes(token))
+            .await?)
     }
 
     /// Summarises this node's log, so that you can choose the survivor to recover a cluster from.
@@ -337,8 +341,7 @@ impl<S: Runtime> Builder<S> {
     /// # Errors
     /// [`StartError`].
     pub async fn examine(self) -> Result<Survivor, StartError> {
-        let (name, mut log, is_witness, last_boot) = self.stopped().await?;
-        Ok(recovery::examine(log.as_mut(), &name, is_witness, last_boot).await?)
+        Ok(self.stopped().await?.examine().await?)
     }
 
     /// Makes this node the only voter of a new generation of its cluster, which starts with
@@ -354,8 +357,7 @@ impl<S: Runtime> Builder<S> {
     /// [`StartError`]. The recovery has not happened then, unless a write failed partway: check
     /// with [`examine`](Self::examine).
     pub async fn recover(self) -> Result<Survivor, StartError> {
-        let (name, mut log, is_witness, _) = self.stopped().await?;
-        Ok(recovery::recover(log.as_mut(), &name, is_witness).await?)
+        Ok(self.stopped().await?.recover().await?)
     }
 
     /// Restores a backup: this node becomes the only voter of a new generation of the cluster,
@@ -366,13 +368,10 @@ impl<S: Runtime> Builder<S> {
     /// [`StartError`]; [`DiskError::InTheWay`](crate::DiskError::InTheWay) when the node already
     /// has a log.
     pub async fn restore(self, backup: &Backup) -> Result<(), StartError> {
-        let (name, mut log, ..) = self.stopped().await?;
-        Ok(recovery::restore(log.as_mut(), &name, backup).await?)
+        Ok(self.stopped().await?.restore(backup).await?)
     }
 
-    /// Returns the name and the log of the stopped node, whether it is a witness, and its last
-    /// boot.
-    async fn stopped(self) -> Result<(Name, Box<dyn Disk>, bool, LastBoot), StartError> {
+    async fn stopped(self) -> Result<StoppedNode, StartError> {
         let home = self.home.unwrap_or_else(default_home);
         let data = self.data.unwrap_or_else(|| home.join(DATA_DIRECTORY));
         let read = read_home(&self.runtime, home.clone(), self.identity, self.listen).await?;
@@ -387,7 +386,13 @@ impl<S: Runtime> Builder<S> {
         for adjust in self.adjustments {
             adjust(&mut config);
         }
-        Ok((name, log, config.witness, last_boot))
+        let is_witness = config.witness;
+        Ok(StoppedNode {
+            name,
+            log,
+            is_witness,
+            last_boot,
+        })
     }
 
     /// Reads the identity and the configuration, and returns a node that has not started. The

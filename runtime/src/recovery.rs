@@ -5,8 +5,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_core::durable::backup::Backup;
-use quorate_core::durable::recovery;
-use quorate_core::durable::segments::Loaded;
+use quorate_core::durable::{Durable, recovery};
 use quorate_core::id::{BootstrapId, ClusterId, Generation, LogIndex, Lsn, NodeId, Term};
 use quorate_core::voters::Voters;
 
@@ -44,33 +43,6 @@ impl Survivor {
     pub fn progress(&self) -> (Generation, Term, LogIndex) {
         (self.generation, self.term, self.index)
     }
-
-    fn of(
-        name: &Name,
-        loaded: &Loaded,
-        log: &dyn Disk,
-        is_witness: bool,
-    ) -> Result<Survivor, DiskError> {
-        let (file, raft) = (log.name(), &loaded.durable.raft);
-        let state = match loaded.durable.state() {
-            Ok(state) => state,
-            Err(error) => return Err(DiskError::Unreadable { file, error }),
-        };
-        let (term, index) = raft.last();
-        if raft.rebuild.is_some() || index == LogIndex(0) {
-            return Err(DiskError::Incomplete { file });
-        }
-        Ok(Survivor {
-            node: name.node,
-            cluster: name.cluster.clone(),
-            bootstrap_id: state.bootstrap_id().or(loaded.durable.bootstrap_id),
-            generation: recovery::generation(&state, raft),
-            term,
-            index,
-            voters: raft.voters(),
-            is_witness,
-        })
-    }
 }
 
 /// Returns a number above every earlier epoch, including lost ones. An epoch is a generation plus a
@@ -86,55 +58,81 @@ fn next_generation(last: Generation, now: SystemTime) -> Generation {
     })
 }
 
-/// Reads a log, and changes nothing.
-pub(crate) async fn examine(
-    log: &mut dyn Disk,
-    name: &Name,
-    is_witness: bool,
-    last_boot: LastBoot,
-) -> Result<Survivor, DiskError> {
-    let loaded = disk::read(log, name).await?;
-    if last_boot.outdates(&loaded.durable) {
-        let file = last_boot.file;
-        return Err(DiskError::Outdated { file });
-    }
-    Survivor::of(name, &loaded, log, is_witness)
+/// The files of a node that does not run.
+pub(crate) struct StoppedNode {
+    pub(crate) name: Name,
+    pub(crate) log: Box<dyn Disk>,
+    pub(crate) is_witness: bool,
+    pub(crate) last_boot: LastBoot,
 }
 
-/// Makes a node the only voter of a new generation, with everything that its log holds.
-pub(crate) async fn recover(
-    log: &mut dyn Disk,
-    name: &Name,
-    is_witness: bool,
-) -> Result<Survivor, DiskError> {
-    let loaded = disk::recover(log, name).await?;
-    let survivor = Survivor::of(name, &loaded, log, is_witness)?;
-    let generation = next_generation(survivor.generation, SystemTime::now());
-    disk::write(log, recovery::recover(&loaded, name.node, generation)).await?;
-    Ok(survivor)
-}
+impl StoppedNode {
+    /// Abandons the log. `token` identifies this rebuild.
+    pub(crate) async fn rebuild(mut self, token: u64) -> Result<(), DiskError> {
+        disk::rebuild(self.log.as_mut(), &self.name, token, &self.last_boot).await
+    }
 
-/// Starts a new generation from a backup, on a node without a log.
-pub(crate) async fn restore(
-    log: &mut dyn Disk,
-    name: &Name,
-    backup: &Backup,
-) -> Result<(), DiskError> {
-    if disk::read(log, name).await?.last != Lsn(0) {
-        return Err(DiskError::InTheWay { file: log.name() });
+    /// Reads the log, and changes nothing.
+    pub(crate) async fn examine(mut self) -> Result<Survivor, DiskError> {
+        let loaded = disk::read(self.log.as_mut(), &self.name).await?;
+        self.survivor(&loaded.durable)
     }
-    let state = quorate_core::durable::read(&backup.snapshot);
-    let state = state.map_err(|error| DiskError::Unreadable {
-        file: log.name(),
-        error,
-    })?;
-    if state.state.removed().contains_key(&name.node) {
-        return Err(DiskError::Removed { node: name.node });
+
+    /// Makes the node the only voter of a new generation, with everything that its log holds.
+    pub(crate) async fn recover(mut self) -> Result<Survivor, DiskError> {
+        let loaded = disk::recover(self.log.as_mut(), &self.name).await?;
+        let survivor = self.survivor(&loaded.durable)?;
+        let generation = next_generation(survivor.generation, SystemTime::now());
+        let writes = recovery::recover(&loaded, self.name.node, generation);
+        disk::write(self.log.as_mut(), writes).await?;
+        Ok(survivor)
     }
-    let generation = next_generation(state.state.generation(), SystemTime::now());
-    disk::recover(log, name).await?;
-    let writes = recovery::restore(&backup.snapshot, boot_by_clock(), name.node, generation);
-    disk::write(log, writes).await
+
+    /// Starts a new generation from a backup, on a node without a log.
+    pub(crate) async fn restore(mut self, backup: &Backup) -> Result<(), DiskError> {
+        let (log, name) = (self.log.as_mut(), &self.name);
+        if disk::read(log, name).await?.last != Lsn(0) {
+            return Err(DiskError::InTheWay { file: log.name() });
+        }
+        let state = quorate_core::durable::read(&backup.snapshot);
+        let state = state.map_err(|error| DiskError::Unreadable {
+            file: log.name(),
+            error,
+        })?;
+        if state.state.removed().contains_key(&name.node) {
+            return Err(DiskError::Removed { node: name.node });
+        }
+        let generation = next_generation(state.state.generation(), SystemTime::now());
+        disk::recover(log, name).await?;
+        let writes = recovery::restore(&backup.snapshot, boot_by_clock(), name.node, generation);
+        disk::write(log, writes).await
+    }
+
+    fn survivor(&self, durable: &Durable) -> Result<Survivor, DiskError> {
+        if self.last_boot.outdates(durable) {
+            let file = self.last_boot.file.clone();
+            return Err(DiskError::Outdated { file });
+        }
+        let (file, raft) = (self.log.name(), &durable.raft);
+        let state = match durable.state() {
+            Ok(state) => state,
+            Err(error) => return Err(DiskError::Unreadable { file, error }),
+        };
+        let (term, index) = raft.last();
+        if raft.rebuild.is_some() || index == LogIndex(0) {
+            return Err(DiskError::Incomplete { file });
+        }
+        Ok(Survivor {
+            node: self.name.node,
+            cluster: self.name.cluster.clone(),
+            bootstrap_id: state.bootstrap_id().or(durable.bootstrap_id),
+            generation: recovery::generation(&state, raft),
+            term,
+            index,
+            voters: raft.voters(),
+            is_witness: self.is_witness,
+        })
+    }
 }
 
 #[cfg(test)]

@@ -257,6 +257,8 @@ async fn log_on_a_volume_is_refused_after_its_node_was_rebuilt_without_it() {
     assert!(is_outdated, "{refused:?}");
     let examined = builder(&test_cluster, 3).examine().await;
     assert!(examined.is_err_and(|it| it.to_string().contains("an old copy")));
+    let recovered = builder(&test_cluster, 3).recover().await;
+    assert!(recovered.is_err_and(|it| it.to_string().contains("an old copy")));
 
     // The file stays ahead of the clock.
     let ahead = rebuilt.me().boot + 1_000_000_000;
