@@ -58,8 +58,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// reported the outcome. [`Error::TooLarge`] when the operations for one node exceed 256 KiB,
     /// counting 8 extra bytes for each. [`Error::Refused`] with `Refusal::Busy` when too many
     /// transactions are under way, or one of the nodes has too many unconfirmed outcomes.
-    /// `Refusal::Unknown` when this node has left, is removed, or was cut off until the log forgot
-    /// the outcome. The transaction may have committed, or may commit if this node is added again.
+    /// `Refusal::Left` when this node had left before the call. `Refusal::Unknown` when it leaves
+    /// meanwhile, is removed, or was cut off until the log forgot the outcome.
+    /// The transaction may have committed, or may commit if this node is added again.
     pub async fn transact(
         &self,
         operations: impl IntoIterator<Item = (NodeId, impl AsRef<[u8]>)> + Send,
@@ -67,6 +68,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         // The caller may try again at once while a participant is gone.
         yield_now::<S>().await;
         let view = self.view().await?;
+        // Its participants would not be told again that it is gone, and would stay in doubt.
+        if view.has_left {
+            return Err(Refusal::Left.into());
+        }
         let context = &self.running()?.context;
         let (answer, ended) = async_channel::bounded(1);
         let mut by_peer: BTreeMap<Peer, Vec<Payload>> = BTreeMap::new();

@@ -372,6 +372,8 @@ async fn participant_finishes_what_it_has_prepared_before_it_leaves<S: Runtime>(
     let paid = transact(&all[0], &[(2, "bob -7"), (3, "carol 7")]);
     let (ended, ()) = futures_lite::future::zip(paid, left).await;
     assert_eq!(ended, TransactionOutcome::Committed);
+    let late = all[1].transact([(NodeId(1), "alice -1"), (NodeId(3), "carol 1")]);
+    assert_eq!(late.await, Err(Refusal::Left.into()));
     for manager in &all {
         manager.shutdown().await;
     }
