@@ -26,6 +26,8 @@ pub(crate) struct Decisions {
     pub(crate) orders: BTreeMap<NodeId, Order>,
     /// The entry that began a pause of the placement of roles, and when the pause ends.
     pub(crate) pause: Option<(LogIndex, SystemTime)>,
+    /// The latest entry that has paused or resumed the placement, and whose decision has arrived.
+    last_pause: LogIndex,
 }
 
 impl Decisions {
@@ -80,7 +82,8 @@ pub(crate) enum Decision {
     Order(NodeId, Order),
     /// By the node that had the order, or by the one that gave it if that node is dead.
     Done(NodeId),
-    Pause(Option<(LogIndex, SystemTime)>),
+    /// This entry has paused the placement until a time, or has resumed it.
+    Pause(LogIndex, Option<SystemTime>),
     /// By an operator: this node counts as the last primary instead of any that was promoted
     /// up to this epoch, and rows that only others have are lost.
     AcceptLoss(NodeId, Epoch),
@@ -109,7 +112,11 @@ impl StateMachine for Decisions {
             Decision::Replayed(standbys) => self.replayed.extend(standbys),
             Decision::Order(node, order) => self.orders.extend([(node, order)]),
             Decision::Done(node) => self.orders.retain(|it, _| *it != node),
-            Decision::Pause(pause) => self.pause = pause,
+            // Of concurrent commands, the one counts that has changed the placement last.
+            Decision::Pause(entry, _) if entry < self.last_pause => {}
+            Decision::Pause(entry, end) => {
+                (self.last_pause, self.pause) = (entry, end.map(|end| (entry, end)));
+            }
             Decision::AcceptLoss(node, epoch) => {
                 // Another node may have been promoted in the meantime.
                 if self.epoch() <= epoch {
@@ -151,6 +158,16 @@ mod tests {
         assert_eq!(after(promoted(1, 6)), [false, true, false]);
         assert_eq!(after(promoted(2, 7)), [true, true, false], "it may rewind");
         assert_eq!(after(Decision::AcceptLoss(standby, Epoch(7))), [true; 3]);
+    }
+
+    #[test]
+    fn late_decision_of_a_resume_does_not_hide_a_later_pause() {
+        let (mut decisions, end) = (Decisions::default(), SystemTime::UNIX_EPOCH);
+        apply_to(&mut decisions, Decision::Pause(LogIndex(8), Some(end)));
+        apply_to(&mut decisions, Decision::Pause(LogIndex(7), None));
+        assert_eq!(decisions.pause, Some((LogIndex(8), end)));
+        apply_to(&mut decisions, Decision::Pause(LogIndex(9), None));
+        assert_eq!(decisions.pause, None);
     }
 
     #[test]

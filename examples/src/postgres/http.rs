@@ -289,7 +289,7 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
         };
         let late = |_| match node.role.state().is_some_and(|it| it.epoch == epoch) {
             true => {
-                format!("{to} still holds the role, perhaps until a checkpoint ends; see its log")
+                format!("{to} still holds the role, and may have given up; see its log")
             }
             false => "there is no new primary yet; see `list` and the logs of the nodes".into(),
         };

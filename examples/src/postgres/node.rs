@@ -34,8 +34,8 @@ const TICK: Duration = Duration::from_millis(100);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// A standby that receives nothing for this long, though there is a primary, has diverged.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a standby checks its files of settings, and logs an error in them.
-const SETTINGS_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a standby checks its files of settings.
+const SETTINGS_INTERVAL: Duration = Duration::from_secs(2);
 /// For how long queries may keep a standby from following a new primary.
 const RECOVERY_CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a distant machine may take to refuse a connection.
@@ -98,6 +98,10 @@ pub(crate) struct Status {
     /// Others can be rewound to it: it has had a checkpoint since it was promoted.
     pub(crate) is_source: bool,
     pub(crate) pending_restart: bool,
+    /// Its settings have an error. So it cannot stop following a primary, and a promotion would
+    /// wait for it.
+    #[serde(default)]
+    pub(crate) ignores_reloads: bool,
     pub(crate) tags: Tags,
 }
 
@@ -182,6 +186,7 @@ impl Node {
             timeline: 0,
             is_source: false,
             pending_restart: false,
+            ignores_reloads: false,
             tags: config.tags,
         };
         Ok(Node {
@@ -354,7 +359,7 @@ impl Node {
         let priority = self.config.tags.priority();
         Candidate {
             position: status.position >> STEP_BITS,
-            priority: priority * u8::from(!has_nothing),
+            priority: priority * u8::from(!has_nothing && !status.ignores_reloads),
         }
     }
 
@@ -386,9 +391,11 @@ impl Node {
             return Err("this node is the primary".into());
         }
         self.follow_primary().await?;
-        if self.server.runs() {
-            // Otherwise its receiver would connect to the old primary again.
-            self.server.check_settings().await?;
+        if self.server.runs()
+            && let Some(error) = self.check_settings().await?
+        {
+            // Its receiver would connect to the old primary again.
+            return Err(format!("no failover until this is corrected: {error}").into());
         }
         let begun = Instant::now();
         while self.server.runs()
@@ -402,6 +409,22 @@ impl Node {
             sleep(POLL_INTERVAL).await;
         }
         self.data_state().await
+    }
+
+    /// Returns the error that makes PostgreSQL ignore reloads, and publishes that there is one.
+    async fn check_settings(&self) -> Result<Option<String>, Failure> {
+        let error = self.server.settings_error().await?;
+        let had_error = self.status.borrow().ignores_reloads;
+        match (&error, had_error) {
+            (Some(error), false) => {
+                log!("this standby cannot be promoted until this is corrected: {error}")
+            }
+            // It may have missed a new primary.
+            (None, true) => drop(self.server.ask("SELECT pg_reload_conf();").await?),
+            (Some(_), true) | (None, false) => {}
+        }
+        self.change(|it| it.ignores_reloads = error.is_some());
+        Ok(error)
     }
 
     async fn data_state(&self) -> Result<DataState, Failure> {
@@ -519,9 +542,7 @@ impl Node {
         let server = self.server.inspect().await?;
         if checked.elapsed() > SETTINGS_INTERVAL {
             *checked = Instant::now();
-            if let Err(error) = self.server.check_settings().await {
-                log!("{error}");
-            }
+            self.check_settings().await?;
         }
         if self.is_new_standby.load(Ordering::SeqCst) {
             // The replication slots of a former primary would retain its WAL.
@@ -891,8 +912,8 @@ impl Node {
         if !pauses {
             self.manager.resume_placement(index).await?;
         }
-        let pause = pauses.then(|| (index, SystemTime::now() + PAUSE_MAX));
-        Ok(self.decisions.apply(Decision::Pause(pause)).await?)
+        let end = pauses.then(|| SystemTime::now() + PAUSE_MAX);
+        Ok(self.decisions.apply(Decision::Pause(index, end)).await?)
     }
 }
 

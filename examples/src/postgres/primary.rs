@@ -201,6 +201,11 @@ impl Node {
                     if self.has_replaced_data(&self.decided()).await {
                         log!("{REPLACED}");
                     }
+                    if let Some((last, _)) = self.decided().primary.filter(|it| self.drains(it.0)) {
+                        log!(
+                            "{last}, the last primary, can serve again after `quorate drain --end`"
+                        );
+                    }
                     last_reason = why;
                 }
             }
@@ -559,7 +564,7 @@ impl Node {
         }
         let voters = self.manager.status().await?.voters;
         let mut statuses = self.statuses().await;
-        statuses.retain(|it| refusal(it.node).is_none());
+        statuses.retain(|it| refusal(it.node).is_none() && !it.ignores_reloads);
         if primary == self.me
             && self.server.accepts()
             && let Ok(streaming) = self.server.standbys_at(0).await
@@ -730,6 +735,12 @@ impl Node {
         let is_strict = self.config.synchronous == Synchronous::Strict;
         if !is_strict || up.iter().any(|it| it.tags.priority() > 0) {
             up.retain(|it| it.tags.priority() > 0);
+        }
+        // A promotion would wait for the others. But if there are only such standbys, their copies
+        // of the commits are worth more.
+        let can_be_fenced = |it: &Status| !it.ignores_reloads && it.state != State::Starting;
+        if up.iter().any(can_be_fenced) {
+            up.retain(can_be_fenced);
         }
         let (fit, now) = (
             BTreeSet::from_iter(up.iter().map(|it| it.node)),

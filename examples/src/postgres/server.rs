@@ -677,9 +677,13 @@ impl Server {
             // The other server was promoted before it learned of this one's promotion.
             return Err("both have begun a timeline of this number".into());
         }
-        if self.file("backup_label").exists() && self.has_fork(&stderr) == Some(false) {
+        // The replay begins where the last common checkpoint began, maybe long before the fork.
+        let label = read_settings(&self.file("backup_label"))?;
+        if let Some(first) = label.split_once("(file ").and_then(|(_, it)| it.get(..24))
+            && (!self.file("pg_wal").join(first).exists() || self.has_fork(&stderr) == Some(false))
+        {
             // PostgreSQL would wait for it for ever, without accepting connections.
-            return Err("the primary no longer has the log since the timelines forked".into());
+            return Err("the log since the last common checkpoint is incomplete".into());
         }
         remove(&self.file(RECOVERY_SIGNAL))?;
         self.is_rewound.store(true, Ordering::SeqCst);
@@ -745,9 +749,9 @@ impl Server {
     /// Copies another server. The data stays as it is until the copy is complete.
     pub(crate) async fn copy_from(&self, source: Remote) -> Result<(), Failure> {
         let new = self.beside_data("new");
-        remove(&new)?;
-        // Two copies need room, not three.
-        remove(&self.beside_data("old"))?;
+        // Two copies need room, not three. A failover must be able to interrupt the deletion.
+        let old = self.beside_data("old");
+        succeeded(Command::new("rm").args(["-rf", "--"]).args([&new, &old])).await?;
         let mut program = Command::new(self.config.programs.join("pg_basebackup"));
         program.arg("-D").arg(&new);
         // With this node's own slot, the primary keeps what it writes while the copy is replayed.
@@ -916,15 +920,13 @@ impl Server {
         Ok(self.ask(HAS_NAMES).await? == [["t"]])
     }
 
-    /// Fails if an error in a file of settings makes PostgreSQL ignore every reload, and so
-    /// [`Server::set`].
-    pub(crate) async fn check_settings(&self) -> Result<(), Failure> {
+    /// Returns the error in a file of settings that makes PostgreSQL ignore every reload, and so
+    /// [`Server::set`]. After other errors, such as a bad value, it applies the remaining lines.
+    pub(crate) async fn settings_error(&self) -> Result<Option<String>, Failure> {
         let sql = "SELECT format('%s, line %s: %s', sourcefile, sourceline, error)
-                   FROM pg_file_settings WHERE name IS NULL OR error LIKE 'unrecognized%';";
-        match self.ask(sql).await?.concat().first() {
-            Some(error) => Err(format!("no failover until this is corrected: {error}").into()),
-            None => Ok(()),
-        }
+                   FROM pg_file_settings WHERE error IS NOT NULL
+                   AND NOT EXISTS (SELECT FROM pg_file_settings WHERE applied);";
+        Ok(self.ask(sql).await?.into_iter().flatten().next())
     }
 
     /// The standbys on which commits still count.
