@@ -760,6 +760,37 @@ mod tests {
         }
     }
 
+    /// With AES-GCM, a connection renews its keys after 2^24 records. Here it does so after 20.
+    #[test]
+    fn data_survives_key_updates_in_any_fragmentation() {
+        let mut provider = (*provider()).clone();
+        let usual = provider.cipher_suites[0].tls13().expect("TLS 1.3");
+        let common = rustls::crypto::CipherSuiteCommon {
+            confidentiality_limit: 20,
+            ..usual.common
+        };
+        let suite = Box::leak(Box::new(rustls::Tls13CipherSuite { common, ..*usual }));
+        provider.cipher_suites = vec![rustls::SupportedCipherSuite::Tls13(suite)];
+        let (issuer, provider) = (issuer(), Arc::new(provider));
+        let settings =
+            |name| Settings::new(&identity(&issuer, name), provider.clone()).expect("usable");
+        for piece in [1, 7, 30, usize::MAX] {
+            let mut sender = Party::new(settings("n1.test.quorate").client());
+            let mut receiver = Party::new(settings("n2.test.quorate").server());
+            assert_eq!(shake(&mut sender, &mut receiver, piece).0, Ok(Phase::Open));
+            let mut lengths = std::collections::BTreeSet::new();
+            for number in 0..100 {
+                sender.seal(&[number]).expect("open");
+                let wire = sender.take_output();
+                lengths.insert(wire.len());
+                let parts = wire.chunks(piece).flat_map(|part| receiver.open(part).0);
+                assert_eq!(Vec::from_iter(parts), [number], "pieces of {piece}");
+                std::mem::swap(&mut sender, &mut receiver);
+            }
+            assert!(lengths.len() > 1, "no key update was sent");
+        }
+    }
+
     #[test]
     fn peer_certificate_names_the_other_node() {
         let (client, server) = pair(usize::MAX);

@@ -392,12 +392,13 @@ async fn silent_connection_is_closed_after_half_a_frame() {
     let bytes = hello_and(7, (250, Payload::copy_from(b"never complete")));
     let mut events = protected_node.node.subscribe_to_events();
     let address = protected_node.address;
-    tokio::task::spawn_blocking(move || {
+    let _stays_open = tokio::task::spawn_blocking(move || {
         let mut untrusted_client =
             UntrustedClient::connect(address, Some(&certificates)).expect("a valid certificate");
         untrusted_client
             .send(&bytes[..bytes.len() - 5])
             .expect("it listens");
+        untrusted_client
     });
     event::<TokioRuntime, _>(&mut events, "its end", |event| {
         matches!(event, ClusterEvent::Disconnected { peer } if peer.node == NodeId(7)).then_some(())
