@@ -1,4 +1,4 @@
-//! The task that owns the [`Node`]: takes events from one mailbox, steps the node, performs the
+//! The task that owns the [`Node`]: takes events from its mailboxes, steps the node, performs the
 //! actions.
 //!
 //! I1: nothing here waits for a connection or the disk; they have their own tasks. I2: records go

@@ -1,8 +1,7 @@
 //! The engines that run a plan.
 //!
-//! `des`, here, is a seeded event loop over the pure machines. The other engine runs the tokio
-//! adapter on a simulated runtime; it is a package of its own beside this crate, because it
-//! compiles the adapter a second time.
+//! `des`, here, is a seeded event loop over the pure machines. The other engine, in `sim/madsim`,
+//! runs the shipped runtime with simulated sockets and clocks.
 
 pub mod des;
 pub(crate) mod memory;
