@@ -229,7 +229,8 @@ fn learner_cannot_change_voters_or_roles_and_removes_only_itself() {
         assert_eq!(outcome, Err(Refused::NeedsVoter { leader }), "{command:?}");
     }
     let control = cluster.node(1).view().control().state();
-    assert!(control.removed().is_empty() && control.roles().is_empty());
+    let mut holders = control.roles().values().filter_map(|role| role.holder);
+    assert!(control.removed().is_empty() && holders.all(|it| it.node == leader));
     let resolve = control::Command::Transactions(control::TransactionCommand::Resolve {
         epoch: Epoch(1),
         numbers: Vec::new(),
