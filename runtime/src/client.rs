@@ -44,6 +44,8 @@ use crate::yielding::yield_on_error;
 /// The maximum number of attempts at a backup. An attempt fails if the node replaces its snapshot
 /// meanwhile.
 const BACKUP_ATTEMPTS: usize = 5;
+/// The pause after an attempt that found no leader, as during a leadership transfer.
+const BACKUP_PAUSE: Duration = Duration::from_millis(200);
 /// How long a node may take to answer a command. Nodes give up two seconds later (`ANSWER_MAX`).
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The next address is dialled in parallel after `idle_timeout` divided by this.
@@ -306,8 +308,14 @@ impl<S: Runtime> Client<S> {
     /// [`Error::TooLargeForBackup`] when a state has more than 16 MiB on disk, which a backup
     /// cannot hold. [`Error::WrongAnswer`] when this version cannot read the cluster's snapshot.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        for _ in 0..BACKUP_ATTEMPTS {
-            let mut part = self.backup_part(0).await?;
+        for attempt in 1..=BACKUP_ATTEMPTS {
+            let mut part = match self.backup_part(0).await {
+                Err(Error::Refused(Refusal::NotConfirmed { .. })) if attempt < BACKUP_ATTEMPTS => {
+                    self.runtime().sleep(BACKUP_PAUSE).await;
+                    continue;
+                }
+                part => part?,
+            };
             let mut assembly = Assembly::of(&part.of).ok_or(Error::WrongAnswer)?;
             // `add` fails if the node has replaced the snapshot with a later one.
             while assembly.add(&part) {

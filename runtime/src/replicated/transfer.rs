@@ -106,7 +106,9 @@ pub(crate) fn receive<S: Runtime>(
     };
     let job = wanted.map_or(Job::Hold(machine.clone()), |_| Job::Give);
     let slot = context.machines.find(&machine);
-    let Some((slot, next)) = slot.zip(transfers.begin(from, job)) else {
+    let view = context.published.view();
+    let boot = view.and_then(|it| Some(it.live_member(from)?.peer().boot));
+    let Some((slot, next)) = slot.zip(transfers.begin(from, boot.unwrap_or(0), job)) else {
         refuse(&peer, ticket);
         return true;
     };

@@ -2017,6 +2017,24 @@ async fn node_without_a_quorum_begins_no_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backups_succeed_while_leadership_is_transferred() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path()).with_stable_leader();
+    let one = cluster.started::<TokioRuntime>(1, 2).await;
+    let two = cluster.started::<TokioRuntime>(2, 2).await;
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    wait_for_status(&one, |it| (it.applied > LogIndex(0)).then_some(())).await;
+    let client = operator(&cluster, &one).await;
+    for _ in 0..10 {
+        let leader = wait_for_status(&one, |it| it.leader).await;
+        let leader = if leader == NodeId(1) { &one } else { &two };
+        let (_transfer, backup) = tokio::join!(leader.transfer_leadership(None), client.backup());
+        backup.expect("the next leader confirms it");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn client_skips_a_removed_node_whose_last_leader_is_gone() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());

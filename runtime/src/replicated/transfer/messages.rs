@@ -74,11 +74,17 @@ pub(super) struct Size {
 pub(crate) struct Transfers {
     /// Unanswered requests by ticket, each with the node that was asked.
     asked: Mutex<BTreeMap<u64, (NodeId, oneshot::Sender<Answer>)>>,
-    /// The jobs that this node runs for each peer. The channel carries the tickets of requests for
-    /// parts, and closes when the work ends.
-    served: Mutex<BTreeMap<(NodeId, Job), Sender<u64>>>,
+    /// The jobs that this node runs for each peer.
+    served: Mutex<BTreeMap<(NodeId, Job), Served>>,
     /// The nodes that this one fetches a state from.
     sources: Mutex<BTreeSet<NodeId>>,
+}
+
+struct Served {
+    /// The boot of the peer that asked.
+    boot: u64,
+    /// Carries the tickets of requests for parts, and closes when the work ends.
+    next: Sender<u64>,
 }
 
 /// The right to fetch a state from a node, until it is dropped.
@@ -117,9 +123,10 @@ impl Transfers {
     }
 
     /// Begins to serve a node, until the receiver is dropped; `None` if that exceeds a limit (I3).
-    pub(super) fn begin(&self, from: NodeId, job: Job) -> Option<Receiver<u64>> {
+    /// It ends the jobs for earlier boots of that node.
+    pub(super) fn begin(&self, from: NodeId, boot: u64, job: Job) -> Option<Receiver<u64>> {
         let mut served = lock(&self.served);
-        served.retain(|_, next| !next.is_closed());
+        served.retain(|(node, _), it| !it.next.is_closed() && (*node != from || it.boot >= boot));
         let given = served.keys().filter(|it| it.1 == Job::Give).count();
         let is_full = job == Job::Give && given >= GIVEN_MAX;
         let key = (from, job);
@@ -127,7 +134,7 @@ impl Transfers {
             return None;
         }
         let (next, questions) = async_channel::bounded(PARTS_IN_FLIGHT);
-        served.insert(key, next);
+        served.insert(key, Served { boot, next });
         Some(questions)
     }
 
@@ -141,8 +148,8 @@ impl Transfers {
     /// Passes a request for a part to its transfer. Returns whether the transfer accepted it.
     pub(super) fn on_next(&self, from: NodeId, ticket: u64) -> bool {
         let served = lock(&self.served);
-        let next = served.get(&(from, Job::Give));
-        next.is_some_and(|it| it.try_send(ticket).is_ok())
+        let job = served.get(&(from, Job::Give));
+        job.is_some_and(|it| it.next.try_send(ticket).is_ok())
     }
 }
 
@@ -159,19 +166,27 @@ mod tests {
     #[test]
     fn node_has_one_transfer_and_one_sync_of_each_state_at_a_time_and_few_get_a_state() {
         let transfers = Transfers::default();
-        let given = (1..=GIVEN_MAX as u64).map(|node| transfers.begin(NodeId(node), Job::Give));
+        let given = (1..=GIVEN_MAX as u64).map(|node| transfers.begin(NodeId(node), 1, Job::Give));
         let mut given: Vec<_> = given.map(Option::unwrap).collect();
-        assert!(transfers.begin(NodeId(9), Job::Give).is_none());
+        assert!(transfers.begin(NodeId(9), 1, Job::Give).is_none());
         let hold = |name| Job::Hold(MachineName::new(name).unwrap());
-        let held = ["a", "b", "a"].map(|name| transfers.begin(NodeId(9), hold(name)));
+        let held = ["a", "b", "a"].map(|name| transfers.begin(NodeId(9), 1, hold(name)));
         assert!(matches!(held, [Some(_), Some(_), None]));
         drop(given.pop());
-        assert!(transfers.begin(NodeId(1), Job::Give).is_none());
-        assert!(transfers.begin(NodeId(9), Job::Give).is_some());
+        assert!(transfers.begin(NodeId(1), 1, Job::Give).is_none());
+        assert!(transfers.begin(NodeId(9), 1, Job::Give).is_some());
 
         let asked = (0..).take_while(|ticket| transfers.on_next(NodeId(1), *ticket));
         assert_eq!(asked.count(), PARTS_IN_FLIGHT);
         assert!(!transfers.on_next(NodeId(77), 0), "it has opened nothing");
+    }
+
+    #[test]
+    fn restarted_node_gets_a_transfer_in_place_of_its_unfinished_one() {
+        let transfers = Transfers::default();
+        let old = transfers.begin(NodeId(2), 1, Job::Give).unwrap();
+        let new = transfers.begin(NodeId(2), 2, Job::Give).unwrap();
+        assert!(old.is_closed() && !new.is_closed());
     }
 
     #[test]
