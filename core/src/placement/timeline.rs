@@ -12,7 +12,8 @@ use crate::time::Time;
 
 /// How leadership went from one node to another, as this node saw it. All spans begin when this
 /// node last heard from the old leader. On a learner that can be a second before the leader failed,
-/// because learners get few heartbeats.
+/// because learners get few heartbeats. In a transfer they begin when this node noticed it: the old
+/// leader worked until then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Failover {
@@ -80,12 +81,17 @@ impl Timeline {
             return None;
         }
         let open = self.open.take()?;
+        let began = if is_by_transfer {
+            open.noticed
+        } else {
+            open.last_contact
+        };
         let failover = Failover {
             from: open.from,
             to,
-            noticed: open.noticed.since(open.last_contact),
-            elected: elected.since(open.last_contact),
-            granted: now.since(open.last_contact),
+            noticed: open.noticed.since(began),
+            elected: elected.since(began),
+            granted: now.since(began),
         };
         Some((failover, is_by_transfer))
     }
@@ -94,6 +100,19 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn transfer_does_not_count_the_time_since_the_last_heartbeat() {
+        let mut timeline = Timeline::default();
+        let mut at = |millis, leader: Option<u64>| {
+            timeline.on_leader_contact(Time::from_millis(10_000));
+            let leader = (leader.map(NodeId), true);
+            timeline.review(Time::from_millis(millis), leader, |_| true)
+        };
+        assert_eq!([at(9_000, Some(1)), at(10_047, None)], [None, None]);
+        let (failover, _) = at(10_054, Some(2)).unwrap();
+        assert_eq!(failover.granted.as_millis(), 7);
+    }
 
     #[test]
     fn failover_is_reported_once_when_the_new_leader_holds_its_roles() {
