@@ -282,7 +282,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// and the new CA, then install new certificates, then remove the old CA.
     ///
     /// This also rereads the `[identity]` table of `quorate.toml`. From then on the node watches
-    /// the files from which this identity was loaded, and none if it was made or restricted in code.
+    /// the files from which this identity was loaded: none if it was made or restricted in code.
     ///
     /// The check blocks the caller for about 0.2 ms per connection. With hundreds of connections,
     /// call this on a thread that does not run the node.

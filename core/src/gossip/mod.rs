@@ -15,7 +15,7 @@
 //! ```
 //!
 //! Each node announces a version a few times, so it reaches 1000 nodes within about a second, and
-//! the value itself travels to each node about once.
+//! the value itself travels to each node once or twice.
 //!
 //! **Anti-entropy finds what was missed** (Demers et al. 1987). Node 3 was cut off. Every 5 s it
 //! sends the root of a Merkle tree over all versions it holds to one random member. Equal hashes
