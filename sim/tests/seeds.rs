@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate_core::node::{Action, Event};
 use quorate_core::notice::Notice;
-use quorate_core::placement;
+use quorate_core::{placement, raft};
 use quorate_sim::engine::des::{self, Options};
 use quorate_sim::marks::Mark;
 use quorate_sim::plan::{Fault, NodeCommand, Plan};
@@ -699,4 +699,38 @@ fn suspicion_at_the_moment_of_the_event_counts() {
     let scenario = Scenario::parse("resume", text).unwrap();
     let is_met = |seed| des::run(&scenario.plan(seed).unwrap(), Options::default()).is_ok();
     assert!(!(1..10).all(is_met));
+}
+
+/// A healthy cluster passes leadership on by transfers. An election, or a transfer that fails,
+/// stops all writes for about an election timeout.
+#[test]
+fn overlapping_planned_operations_cause_no_election_and_no_failed_transfer() {
+    let operations = [
+        "n1 transfer",
+        "n1 drain",
+        "n2 drain",
+        "n1 leave",
+        "n2 leave",
+        "n3 remove-voter n1",
+        "n3 remove-node n2",
+    ];
+    let pairs = operations.iter().flat_map(|a| operations.map(|b| (*a, b)));
+    for (first, second) in pairs.filter(|(a, b)| a != b) {
+        for at in [1000, 1002, 1005] {
+            let text = format!(
+                "nodes 6\nvoters 5\nclients 3 every 3ms from 990ms, 20 requests\nzombies none\n\
+                 readers none\nmessages none\nat 700ms transfer leadership to n1\n\
+                 at 1s ask {first}\nat {at}ms ask {second}\nend at 4100ms"
+            );
+            let (report, record) = des::record(&Plan::from_text("overlap", &text).expect("a plan"));
+            assert_eq!(report.violation, None, "{text}");
+            let later = record.all.iter().filter(|it| it.at_ns >= 1_000_000_000);
+            let stall = later.flat_map(|it| it.notices()).find(|it| match it {
+                Notice::Leadership(state) => state.role == raft::Role::PreCandidate,
+                Notice::Raft(raft::Notice::TransferEnded { outcome, .. }) => outcome.is_err(),
+                _ => false,
+            });
+            assert_eq!(stall, None, "{text}");
+        }
+    }
 }
