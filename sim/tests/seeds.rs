@@ -701,10 +701,10 @@ fn suspicion_at_the_moment_of_the_event_counts() {
     assert!(!(1..10).all(is_met));
 }
 
-/// A healthy cluster passes leadership on by transfers. An election, or a transfer that fails,
-/// stops all writes for about an election timeout.
+/// A healthy cluster passes leadership on by transfers. An election, or a transfer that times
+/// out, stops all writes for about an election timeout.
 #[test]
-fn overlapping_planned_operations_cause_no_election_and_no_failed_transfer() {
+fn overlapping_planned_operations_cause_no_election_and_no_timeout() {
     let operations = [
         "n1 transfer",
         "n1 drain",
@@ -727,7 +727,9 @@ fn overlapping_planned_operations_cause_no_election_and_no_failed_transfer() {
             let later = record.all.iter().filter(|it| it.at_ns >= 1_000_000_000);
             let stall = later.flat_map(|it| it.notices()).find(|it| match it {
                 Notice::Leadership(state) => state.role == raft::Role::PreCandidate,
-                Notice::Raft(raft::Notice::TransferEnded { outcome, .. }) => outcome.is_err(),
+                Notice::Raft(raft::Notice::TransferEnded { outcome, .. }) => {
+                    *outcome == Err(raft::TransferRefused::TimedOut)
+                }
                 _ => false,
             });
             assert_eq!(stall, None, "{text}");

@@ -443,7 +443,7 @@ pub struct Raft {
     /// Two reasons why this node should not lead. [`Members`] reports them for other nodes.
     is_witness: bool,
     is_draining: bool,
-    /// A node that drains or leaves still obeys a `TimeoutNow` before this.
+    /// A node that leaves still obeys a `TimeoutNow` before this.
     accepts_transfer_until: Time,
     /// The nodes that are leaving the cluster: this node and, on a leader, its followers.
     leaving: BTreeSet<NodeId>,

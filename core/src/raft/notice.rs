@@ -150,7 +150,7 @@ pub enum TransferCause {
 )]
 #[non_exhaustive]
 pub enum TransferRefused {
-    /// This node does not lead.
+    /// This node does not lead, or is about to step down because it loses its vote.
     #[error(fmt = fmt_not_leader)]
     NotLeader {
         /// The leader, if known.
@@ -159,7 +159,7 @@ pub enum TransferRefused {
     /// The node leads already.
     #[error("that node leads already")]
     AlreadyLeads,
-    /// The node replicates, but has no vote.
+    /// The node replicates, but has no vote, or is losing it.
     #[error("that node is a learner; make it a voter first")]
     Learner,
     /// No voter has this id: it was removed, or never was one.

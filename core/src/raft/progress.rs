@@ -150,8 +150,9 @@ impl Progress {
     /// The leader sent an append that ends at `last` and carries `commit`. It takes `slots` of the
     /// window, none without entries.
     pub(super) fn on_sent(&mut self, last: LogIndex, slots: usize, commit: LogIndex) {
-        // The follower commits no further than it knows its log to match.
-        self.commit_sent = self.commit_sent.max(commit.min(last));
+        // A probe commits only up to `last`, and no further append may follow it.
+        let usable = if self.is_catching_up() { last } else { commit };
+        self.commit_sent = self.commit_sent.max(commit.min(usable));
         self.sent = self.sent.max(last);
         if !self.is_catching_up() && slots > 0 {
             self.next = last.next();

@@ -566,6 +566,8 @@ impl Raft {
     }
 
     fn on_matched(&mut self, now: Time, from: NodeId, members: &impl Members) {
+        // Before the commit: a target that learns of its own drain first would ignore `TimeoutNow`.
+        self.continue_transfer(now, members);
         self.advance_commit(now, members);
         if let Some((progress, mut context)) = self.follower(from) {
             context.stream(from, progress);
@@ -574,7 +576,6 @@ impl Raft {
                 context.send_commit(from, progress);
             }
         }
-        self.send_timeout_now_if_ready(now);
     }
 
     /// Commits the entries that a majority holds durably, once the last of them is of this term

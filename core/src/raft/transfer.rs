@@ -94,11 +94,13 @@ impl Raft {
         {
             // If the transfer under way fails, this node must step down.
             transfer.why = TransferCause::DiskStalled;
-        } else if self.has_live_majority_of_others()
-            && !self.are_all_disks_slow(now, members)
-            && let Ok(target) = self.choose_transfer_target(now, None, members)
-        {
-            self.begin_transfer(now, target, TransferCause::DiskStalled);
+        } else if self.has_live_majority_of_others() && !self.are_all_disks_slow(now, members) {
+            if let Ok(target) = self.choose_transfer_target(now, None, members) {
+                self.begin_transfer(now, target, TransferCause::DiskStalled);
+            } else if self.is_leader() && !self.voters.now().contains(&self.me) {
+                // Its own removal may wait for this disk.
+                self.step_down(now, Cause::DiskStalled);
+            }
         }
         if let RaftState::Leader(state) = &mut self.state {
             state.stalled_at = Some(state.matched);
@@ -132,21 +134,40 @@ impl Raft {
 
     /// The leader transfers leadership to this node.
     pub(super) fn on_timeout_now(&mut self, now: Time, from: NodeId, call: TimeoutNow) {
-        // The leader could not know of a drain or leave that has just begun, and would accept no
-        // proposal until it gives up. So this node takes over, and passes leadership on.
-        let is_news = !self.is_witness && now < self.accepts_transfer_until;
+        // The leader cannot know of a leave that has just begun, and would accept no proposal until
+        // it gives up. So this node takes over, and passes leadership on.
+        let has_just_begun = now < self.accepts_transfer_until;
         let is_due = call.term == self.term
             && self.leader == Some(from)
             && from != self.me
-            && (is_news || !self.should_not_lead());
+            && (!self.should_not_lead() || has_just_begun && !self.is_witness && !self.is_draining);
         if is_due && matches!(self.state, RaftState::Follower) && self.term.0 < u64::MAX {
             self.stats.elections_by_transfer += 1;
             self.become_candidate(now, Cause::LeadershipTransferred, true);
         }
     }
 
+    /// A follower has acknowledged entries. If the target has begun to drain or leave since it was
+    /// chosen, the transfer ends, and a leader that should not lead chooses another one.
+    pub(super) fn continue_transfer(&mut self, now: Time, members: &impl Members) {
+        let RaftState::Leader(state) = &self.state else {
+            return;
+        };
+        let Some(transfer) = state.transfer.as_ref().filter(|it| !it.is_timeout_now_sent) else {
+            return;
+        };
+        if self.may_take_over(transfer.to, members) || transfer.why == TransferCause::DiskStalled {
+            return self.send_timeout_now_if_ready(now);
+        }
+        transfer.report_end(Err(TransferRefused::Witness), &mut self.out);
+        if let RaftState::Leader(state) = &mut self.state {
+            state.transfer = None;
+        }
+        self.transfer_if_should_not_lead(now, members);
+    }
+
     /// Sends `TimeoutNow` once the target holds the whole log (I1).
-    pub(super) fn send_timeout_now_if_ready(&mut self, now: Time) {
+    fn send_timeout_now_if_ready(&mut self, now: Time) {
         // After a broken connection the target must acknowledge its log again.
         let is_ready = |it: &Progress| it.is_idle() && it.matched == self.log.last_index();
         if let RaftState::Leader(state) = &mut self.state
@@ -308,20 +329,21 @@ pub(super) const LAST_RESORT: u32 = 4;
 impl Raft {
     pub(super) fn on_witness(&mut self, now: Time) {
         self.is_witness = true;
-        self.on_should_not_lead_changed(now);
+        self.restart_election_timer(now);
     }
 
     /// This node begins or cancels leaving the cluster.
     pub(super) fn on_leaving(&mut self, now: Time, is_leaving: bool) {
         if mark(&mut self.leaving, self.me, is_leaving) {
-            self.on_should_not_lead_changed(now);
+            self.accepts_transfer_until = now + self.config.election_timeout_min;
+            self.restart_election_timer(now);
         }
     }
 
     /// This node begins or cancels draining.
     pub(super) fn on_draining(&mut self, now: Time, is_draining: bool) {
         if core::mem::replace(&mut self.is_draining, is_draining) != is_draining {
-            self.on_should_not_lead_changed(now);
+            self.restart_election_timer(now);
         }
     }
 
@@ -333,8 +355,7 @@ impl Raft {
     }
 
     /// Rearms the election timer, because this node's election delay has changed.
-    fn on_should_not_lead_changed(&mut self, now: Time) {
-        self.accepts_transfer_until = now + self.config.election_timeout_min;
+    fn restart_election_timer(&mut self, now: Time) {
         if matches!(self.state, RaftState::Follower) && !self.voters.is_only(self.me) {
             self.arm_election(now);
         }

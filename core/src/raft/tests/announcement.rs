@@ -93,7 +93,7 @@ fn proposer_and_reader_get_the_commit_index_at_once_and_only_once() {
 }
 
 #[test]
-fn commit_index_beyond_the_end_of_an_append_is_sent_again() {
+fn commit_index_beyond_the_end_of_a_probe_is_sent_again() {
     let mut progress = super::super::progress::Progress::new(LogIndex(58), None);
     progress.on_sent(LogIndex(57), 0, LogIndex(59));
     progress.on_matched(1, LogIndex(59), 1);

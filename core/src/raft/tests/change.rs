@@ -294,6 +294,19 @@ fn new_leader_waits_for_a_first_answer_before_it_refuses_a_change() {
 }
 
 #[test]
+fn leader_steps_down_when_its_own_removal_waits_for_its_stalled_disk() {
+    let (mut cluster, leader) = elected(3, 1, 53);
+    let cut = others(&cluster, leader)[0];
+    cluster.nodes.get_mut(&leader).unwrap().disk = Disk::Hung;
+    cluster.split(&[(leader.0, cut.0)]);
+    change(&mut cluster, leader, swap(&[leader.0], &[4]), 7);
+    cluster.run(500 * MS);
+    assert!(votes_in(&cluster, leader).is_joint());
+    cluster.step(leader, Input::DiskStalled);
+    cluster.run_until(1000 * MS, |w| w.leader().is_some_and(|it| it != leader));
+}
+
+#[test]
 fn voter_that_is_being_removed_is_no_transfer_target() {
     let (mut cluster, leader) = elected(3, 0, 53);
     let [goes, stays] = others(&cluster, leader)[..] else {

@@ -88,17 +88,35 @@ fn default_transfer_target_is_a_connected_voter() {
 }
 
 #[test]
-fn transfer_target_that_has_just_begun_to_drain_takes_over_and_passes_leadership_on() {
+fn transfer_target_that_has_just_begun_to_leave_takes_over_and_passes_leadership_on() {
     let mut cluster = Cluster::new(3, 0, 33);
     let leader = cluster.elect();
     let [target, last] = others(&cluster, leader)[..] else {
         unreachable!()
     };
+    cluster.run(100 * MS);
     cluster.witnesses.insert(leader);
     transfer(&mut cluster, leader, Some(target));
-    cluster.step(target, Input::Draining(true));
+    cluster.step(target, Input::Leaving(true));
     cluster.run_until(10 * MS, |w| w.leader() == Some(target));
     cluster.run_until(200 * MS, |w| w.leader() == Some(last));
+}
+
+#[test]
+fn draining_leader_chooses_again_when_its_target_begins_to_drain() {
+    let mut cluster = Cluster::new(3, 0, 33);
+    let leader = cluster.elect();
+    let [target, last] = others(&cluster, leader)[..] else {
+        unreachable!()
+    };
+    cluster.run(100 * MS);
+    cluster.propose(leader, 1);
+    transfer(&mut cluster, leader, Some(target));
+    for node in [leader, target] {
+        cluster.witnesses.insert(node);
+        cluster.step(node, Input::Draining(true));
+    }
+    cluster.run_until(10 * MS, |w| w.leader() == Some(last));
 }
 
 #[test]
