@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_lite::FutureExt;
 use quorate_core::control;
 use quorate_core::id::LogIndex;
+use quorate_core::node::Command;
 
 use crate::certificate_monitor::are_files_in_doubt;
 use crate::drain;
@@ -80,8 +81,8 @@ pub(crate) async fn run<S: Runtime>(
             drain::finish_prepared(&context, wait_end.since(context.runtime.now())).await;
             // The stop of a bridge would end the quorum, and the plan times out unless the other
             // links heal. During a pause the leader does not check the quorum. With a broken
-            // identity the node would not start again.
-            while is(|view| view.is_only_bridge || view.pause.is_some())
+            // identity the node would not start again. Without a quorum it serves what it can.
+            while is(|view| view.is_only_bridge || view.pause.is_some() || !view.status.has_quorum)
                 || are_files_in_doubt(&context).await
             {
                 context.runtime.sleep(REFUSE).await;
@@ -90,7 +91,9 @@ pub(crate) async fn run<S: Runtime>(
             context.runtime.sleep(REFUSE).await;
             let _late = answered().await;
             // A node that was cut off may have applied its turn, but not yet the end of the plan.
-            let is_current = drain::decide(&context, control::Command::Barrier).await;
+            // Unlike a barrier, a read does not compete with writes, but it needs a feature level.
+            let is_current = matches!(context.command(Command::ConfirmRead).await, Some(Ok(_)))
+                || drain::decide(&context, control::Command::Barrier).await;
             // Meanwhile a link may have failed, or the node may have got sessions.
             if is_current && !is(|view| view.is_only_bridge) && drain::is_handed_over(&context) {
                 return;

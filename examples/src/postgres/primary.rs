@@ -564,6 +564,12 @@ impl Node {
         }
         let voters = self.manager.status().await?.voters;
         let mut statuses = self.statuses().await;
+        if let Some(it) = statuses
+            .iter()
+            .find(|it| it.ignores_reloads && Some(it.node) == wanted)
+        {
+            return Err(format!("the settings of {} have an error; see its log", it.node).into());
+        }
         statuses.retain(|it| refusal(it.node).is_none() && !it.ignores_reloads);
         if primary == self.me
             && self.server.accepts()

@@ -58,9 +58,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// reported the outcome. [`Error::TooLarge`] when the operations for one node exceed 256 KiB,
     /// counting 8 extra bytes for each. [`Error::Refused`] with `Refusal::Busy` when too many
     /// transactions are under way, or one of the nodes has too many unconfirmed outcomes.
-    /// `Refusal::Left` when this node had left before the call. `Refusal::Unknown` when it leaves
-    /// meanwhile, is removed, or was cut off until the log forgot the outcome.
-    /// The transaction may have committed, or may commit if this node is added again.
+    /// `Refusal::Left` when this node had left before the call: nothing has begun.
+    /// `Refusal::Unknown` when it leaves meanwhile, is removed, or was cut off until the log forgot
+    /// the outcome. The transaction may have committed, or may commit if this node is added again.
     pub async fn transact(
         &self,
         operations: impl IntoIterator<Item = (NodeId, impl AsRef<[u8]>)> + Send,

@@ -316,7 +316,10 @@ impl Scanner<'_> {
         }
         if self.dialect == SqlDialect::Generic {
             let is = |it: &str| word.eq_ignore_ascii_case(it.as_bytes());
-            if is("sql_calc_found_rows") || word.ends_with(b":") && rest.starts_with(b"=") {
+            let before = self.shape.as_bytes().rsplit(|it| !is_word(*it)).next();
+            let is_variable = word.contains(&b'@') || before.is_some_and(|it| it.contains(&b'@'));
+            let assigns = is_variable && word.ends_with(b":") && rest.starts_with(b"=");
+            if assigns || is("sql_calc_found_rows") {
                 return Err(Unknown::Ambiguous("what changes the session in MySQL"));
             }
             if (is("q") || is("nq")) && rest.starts_with(b"'") {

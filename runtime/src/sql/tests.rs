@@ -668,6 +668,12 @@ fn statements_that_only_look_like_reads_are_unknown() {
 }
 
 #[test]
+fn named_argument_is_no_assignment_to_a_variable() {
+    let sql = "select * from a where t > now() - make_interval(days := 7)";
+    check(&[Generic, PostgreSql], &[(sql, "a", "")]);
+}
+
+#[test]
 fn volatile_function_may_be_named_with_quotes_or_parentheses() {
     for name in ["bump()", "\"Bump\"", "shop.bump(a.b)"] {
         let analyser = Analyser::new(PostgreSql, [name.to_owned()]);

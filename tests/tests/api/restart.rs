@@ -361,12 +361,13 @@ async fn node_whose_turn_has_begun_does_not_restart_while_it_reaches_no_quorum()
     voter.shutdown().await;
     drop(request);
 
-    let has_tried = || due.get_all_metrics().node.control.commands_unanswered > 0;
-    wait_for_status(&due, |_| (has_tried() || !turn.is_empty()).then_some(())).await;
-    assert!(turn.is_empty(), "it restarts without a quorum");
+    // With a quorum, it calls its hook after 200 ms.
+    let runtime = TokioRuntime::default();
+    let early = runtime.within(Duration::from_secs(1), turn.recv()).await;
+    assert_eq!(early, None);
     let seeds = Vec::from_iter(due.local_addr());
     let _voter = start_among::<TokioRuntime>(&test_cluster, (1, 1), seeds, &turns).await;
-    let hooked = with_timeout(&TokioRuntime::default(), "the hook", turn.recv()).await;
+    let hooked = with_timeout(&runtime, "the hook", turn.recv()).await;
     assert_eq!(hooked, Ok(2));
 }
 

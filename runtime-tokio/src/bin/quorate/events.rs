@@ -43,7 +43,7 @@ pub(crate) struct Restart {
     /// How long the restart of one node may take.
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "2m")]
     timeout: Duration,
-    /// Cancel the rolling restart. A node that has already handed its work over still restarts.
+    /// Cancel the rolling restart. A node whose turn has begun may still restart.
     #[arg(long)]
     cancel: bool,
 }
