@@ -725,12 +725,10 @@ fn overlapping_planned_operations_cause_no_election_and_no_timeout() {
             let (report, record) = des::record(&Plan::from_text("overlap", &text).expect("a plan"));
             assert_eq!(report.violation, None, "{text}");
             let later = record.all.iter().filter(|it| it.at_ns >= 1_000_000_000);
-            let stall = later.flat_map(|it| it.notices()).find(|it| match it {
-                Notice::Leadership(state) => state.role == raft::Role::PreCandidate,
-                Notice::Raft(raft::Notice::TransferEnded { outcome, .. }) => {
-                    *outcome == Err(raft::TransferRefused::TimedOut)
-                }
-                _ => false,
+            let stall = later.flat_map(|it| it.notices()).find(|it| {
+                use raft::Notice::TransferEnded;
+                matches!(it, Notice::Leadership(state) if state.role == raft::Role::PreCandidate)
+                    || matches!(it, Notice::Raft(TransferEnded { outcome, .. }) if *outcome == Err(raft::TransferRefused::TimedOut))
             });
             assert_eq!(stall, None, "{text}");
         }

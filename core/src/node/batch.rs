@@ -9,6 +9,8 @@
 //! * I3. A batch requests no tick while Raft has no room for it and the oldest proposal is
 //!   internal. I1 and I2 still flush it. Otherwise back-to-back placements of sessions would fill a
 //!   small backlog, and starve the host's writes.
+//! * I4. Nor does it during a leadership transfer. If that fails, the batch is appended at once; a
+//!   rejected proposal would wait for the timer of its proposer.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -49,12 +51,13 @@ impl Batch {
         Some(raft::Input::Propose { data })
     }
 
-    /// Whether the batch waits for the commit of an internal proposal (I3).
+    /// Whether the batch waits for the commit of an internal proposal (I3), or a transfer (I4).
     #[inline]
     pub(super) fn is_blocked(&self, proposed: &Proposed, raft: &raft::Raft) -> bool {
         self.commands.first().is_some_and(|first| {
-            proposed.commands().next().is_some_and(Command::is_internal)
-                && raft.lacks_room_for(first.len())
+            raft.is_transferring()
+                || proposed.commands().next().is_some_and(Command::is_internal)
+                    && raft.lacks_room_for(first.len())
         })
     }
 

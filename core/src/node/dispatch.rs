@@ -16,11 +16,11 @@ use crate::control;
 use crate::durable::Record;
 use crate::gossip::{Gossip, RESERVED_PREFIX, StateEvent};
 use crate::health::{LINKS_KEY, UNREACHABLE_KEY};
-use crate::id::{LogIndex, NodeId, Peer, Ticket};
+use crate::id::{LogIndex, NodeId, Peer, RoleName, Ticket};
 use crate::membership::{JoinOutcome, Member};
 use crate::notice::Notice;
 use crate::payload::Payload;
-use crate::placement::STALLED_KEY;
+use crate::placement::{CANDIDATE_PREFIX, STALLED_KEY};
 use crate::wire::Message;
 use crate::{balance, gossip, health, membership, placement, raft};
 
@@ -213,12 +213,8 @@ impl Node {
         let (membership, state) = (&self.membership, self.control.state());
         let members = RaftMembers { membership, state };
         self.raft.step(self.now, input, &members, &mut out);
-        let earlier = next.len();
         for output in out.drain(..) {
-            // An applied entry can cause a proposal, whose append must not overtake this step's.
-            let is_apply = |work: &Work| matches!(work, Work::Apply { .. });
-            let is_next = next[earlier..].iter().all(is_apply) && self.halted.is_none();
-            self.on_raft(output, is_next, next);
+            self.on_raft(output, next);
         }
         self.buffers.raft = out;
     }
@@ -408,6 +404,10 @@ impl Node {
                 if let StateEvent::Forgotten { owner } = event {
                     next.push(Work::Balance(balance::Input::Node(owner.node)));
                     next.extend(to_reader(owner, UNREACHABLE_KEY, None));
+                } else if let StateEvent::Changed { key, .. } = &event
+                    && self.is_report_for_a_free_role(key)
+                {
+                    next.push(REVIEW_PLACEMENT);
                 }
                 self.notify(Notice::State(event));
             }
@@ -415,6 +415,20 @@ impl Node {
                 self.report(Notice::GossipFault { from, fault }, Duration::ZERO);
             }
         }
+    }
+
+    /// Other reports do not matter to the leader yet, and hosts may renew them at every write.
+    fn is_report_for_a_free_role(&self, key: &str) -> bool {
+        let role = key
+            .strip_prefix(CANDIDATE_PREFIX)
+            .and_then(|it| RoleName::new(it).ok());
+        let is_free = |role| {
+            self.control
+                .state()
+                .role(&role)
+                .is_none_or(|it| it.holder.is_none())
+        };
+        self.raft.soft_state().role == raft::Role::Leader && role.is_some_and(is_free)
     }
 
     /// Writes a reserved key.
@@ -506,17 +520,16 @@ impl Node {
         }
     }
 
-    /// `is_next`: no earlier output must take effect first, so a message leaves at once.
-    fn on_raft(&mut self, output: raft::Output, is_next: bool, next: &mut Vec<Work>) {
-        let may_leave = |to| is_next && to != self.me.node && self.gate.is_open();
+    /// Messages leave at once. Queued work, such as an applied entry, can cause a proposal, whose
+    /// append must not overtake them.
+    fn on_raft(&mut self, output: raft::Output, next: &mut Vec<Work>) {
+        let may_leave = |to| to != self.me.node && self.gate.is_open();
         match output {
-            raft::Output::Send { to, message } if is_next => {
-                self.send_now(to, Message::Raft(message), next);
-            }
+            raft::Output::Send { .. } | raft::Output::Promise { .. } if self.halted.is_some() => {}
+            raft::Output::Send { to, message } => self.send_now(to, Message::Raft(message), next),
             raft::Output::Promise { to, message } if may_leave(to) => {
                 self.send_now(to, Message::Raft(message), next);
             }
-            raft::Output::Send { to, message } => next.push(send(to, Message::Raft(message))),
             raft::Output::Promise { to, message } => {
                 // The reply to a heartbeat wrote nothing, and waits only for an earlier write. An
                 // interim reply lets the leader keep its quorum meanwhile.

@@ -14,6 +14,7 @@ use core::time::Duration;
 
 use super::{Output, RETRY};
 use crate::cluster::Cluster;
+use crate::id::NodeId;
 use crate::time::{Deadline, Time, Timer, Wake};
 
 /// A holder that got no answer asks again after this long.
@@ -28,6 +29,8 @@ pub(super) struct Lease {
     /// When the last confirmed read began: the lease counts from then (I1).
     confirmed: Option<Time>,
     renew: Timer,
+    /// The leader at the last review.
+    leader: Option<NodeId>,
     /// When to propose the length again, while the log has another one.
     announce: Timer,
 }
@@ -66,6 +69,11 @@ impl Lease {
         let (me, state) = (cluster.me, cluster.state);
         // A node that has left does not get the entries that move its roles.
         let holds_any = cluster.holds_any_role() && !cluster.membership.has_left();
+        let before = core::mem::replace(&mut self.leader, cluster.leader);
+        if before != self.leader && self.leader.is_some() && self.confirmed.is_none() {
+            // A new holder cannot act until a leader answers, so it asks a new one at once.
+            self.renew.stop();
+        }
         if !holds_any {
             // A pending read is still answered.
             self.confirmed = None;

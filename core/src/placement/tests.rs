@@ -1273,6 +1273,16 @@ mod leases_and_drains {
     }
 
     #[test]
+    fn holder_without_a_lease_asks_a_new_leader_at_once() {
+        let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
+        assert_eq!(outputs(&mut fixture, 100, granted), [Output::ConfirmRoles]);
+        let unanswered = |_: &mut Fixture| Input::RolesConfirmed(false);
+        assert_eq!(outputs(&mut fixture, 101, unanswered), []);
+        fixture.owners.is_leading = true;
+        assert!(outputs(&mut fixture, 103, tick).contains(&Output::ConfirmRoles));
+    }
+
+    #[test]
     fn draining_node_is_drained_when_it_neither_leads_nor_holds_a_role() {
         let mut fixture = Fixture::new(&[1, 2, 3], 0, Vec::new());
         outputs(&mut fixture, 0, granted);

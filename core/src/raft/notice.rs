@@ -165,8 +165,8 @@ pub enum TransferRefused {
     /// No voter has this id: it was removed, or never was one.
     #[error("no voter has that id")]
     Unknown,
-    /// No other voter is reachable.
-    #[error("no other voter answers")]
+    /// The named voter is dead, or no other voter is reachable.
+    #[error("no voter that could take over answers")]
     NoReachableVoter,
     /// An earlier transfer is under way.
     #[error("a leadership transfer to {to} is already in progress")]

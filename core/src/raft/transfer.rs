@@ -107,6 +107,12 @@ impl Raft {
         }
     }
 
+    /// Whether this node leads, and accepts no proposals because it transfers leadership.
+    #[inline]
+    pub(crate) fn is_transferring(&self) -> bool {
+        matches!(&self.state, RaftState::Leader(state) if state.transfer.is_some())
+    }
+
     /// Whether the other voters can elect a leader and commit without this node's disk. A silent
     /// voter counts until it is declared dead, because the others may still reach it.
     pub(super) fn has_live_majority_of_others(&self) -> bool {
@@ -246,6 +252,9 @@ impl Raft {
                 false => Err(TransferRefused::Unknown),
             },
             Some(to) if !self.may_take_over(to, members) => Err(TransferRefused::Witness),
+            Some(to) if state.followers.get(&to).is_some_and(Progress::is_dead) => {
+                Err(TransferRefused::NoReachableVoter)
+            }
             Some(to) => Ok(to),
             None => {
                 let timeout = self.config.election_timeout_max;

@@ -88,6 +88,17 @@ fn default_transfer_target_is_a_connected_voter() {
 }
 
 #[test]
+fn transfer_to_a_dead_voter_is_refused_at_once() {
+    let mut cluster = Cluster::new(3, 0, 33);
+    let leader = cluster.elect();
+    let node = others(&cluster, leader)[0];
+    cluster.step(leader, Input::PeerDown { node, dead: true });
+    transfer(&mut cluster, leader, Some(node));
+    let refused = Err(TransferRefused::NoReachableVoter);
+    assert_eq!(cluster.nodes[&leader].transfers, [refused]);
+}
+
+#[test]
 fn transfer_target_that_has_just_begun_to_leave_takes_over_and_passes_leadership_on() {
     let mut cluster = Cluster::new(3, 0, 33);
     let leader = cluster.elect();
