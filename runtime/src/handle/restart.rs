@@ -105,7 +105,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 runtime.sleep(drain::HAND_OVER_AGAIN).await;
             }
         };
-        let work = drain::as_long_as(context, |view| view.is_draining, work);
+        let work = drain::as_long_as(context, |view| view.is_draining && !view.has_left, work);
         let work = context.tasks.until_stopped(work);
         let ended = runtime.within(end.since(self.now()), work).await;
         if ended == Some(Some(true)) {
@@ -119,6 +119,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         has_handed_over &= self.is_draining();
         if has_handed_over && ended.flatten() == Some(true) {
             return Ok(());
+        }
+        if context.published.view().is_some_and(|view| view.has_left) {
+            // The node does not learn of the entries that take its roles.
+            return Err(Refusal::Left.into());
         }
         Err(Error::NotDrained {
             has_handed_over,

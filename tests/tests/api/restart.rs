@@ -624,6 +624,20 @@ async fn drain_fails_when_it_is_ended_before_the_handover() {
 }
 
 #[tokio::test]
+async fn drain_ends_when_its_node_leaves() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let leave = async {
+        wait_for_status(&node, |_| node.is_draining().then_some(())).await;
+        node.leave().await.expect("it is the last member");
+    };
+    let both = zip(node.drain(Duration::MAX), leave);
+    let (drained, ()) = with_timeout(&TokioRuntime::default(), "the drain", both).await;
+    assert_eq!(drained, Err(Refusal::Left.into()));
+}
+
+#[tokio::test]
 async fn node_that_has_just_started_knows_the_members_when_it_plans_a_restart() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
