@@ -93,8 +93,8 @@ pub enum NoTarget {
     /// No node that serves requests is known to be alive.
     #[error("no node is known to be alive")]
     NoNode,
-    /// No live node holds the role.
-    #[error("no live node holds the role `{role}`; retry after the next `RoleChanged` event")]
+    /// No live node holds the role, or the tables of a holder that has just started are not known.
+    #[error("no live node is known to serve the role `{role}`; retry in a moment")]
     NoHolder {
         /// The role.
         role: RoleName,
