@@ -614,37 +614,3 @@ fn write_during_a_transfer_is_appended_as_soon_as_that_fails() {
     assert!(cluster.answers[&transfer].is_err());
     cluster.run_until(20, "the write", |c| c.answers.contains_key(&written));
 }
-
-#[test]
-fn free_role_is_granted_as_soon_as_a_voter_reports_that_it_is_fit() {
-    let mut cluster = formed_cluster(3, 1);
-    let leader = cluster.leader().expect("a leader");
-    let report = |cluster: &mut Cluster, node, text: &str| {
-        let (key, value) = ("role/archive".into(), Payload::copy_from(text.as_bytes()));
-        cluster.command(node, Command::SetState { key, value });
-    };
-    (1..=3).for_each(|node| report(&mut cluster, node, "0 0"));
-    cluster.run_for(7000);
-    let role = RoleName::new("archive").expect("a name");
-    let spec = RoleSpec::new(role.clone(), Placement::Voter);
-    let command = control::Command::Placement(PlacementCommand::CreateRole(spec));
-    cluster.command(
-        leader,
-        Command::Propose {
-            request: None,
-            command,
-        },
-    );
-    let is_held = |c: &Cluster| {
-        c.node(leader)
-            .view()
-            .control()
-            .state()
-            .role(&role)
-            .is_some()
-    };
-    cluster.run_for(100);
-    assert!(!is_held(&cluster));
-    report(&mut cluster, leader % 3 + 1, "0 1");
-    cluster.run_until(20, "the grant", is_held);
-}

@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_lite::FutureExt;
 use quorate_core::control;
 use quorate_core::id::LogIndex;
-use quorate_core::node::Command;
 
 use crate::certificate_monitor::are_files_in_doubt;
 use crate::drain;
@@ -91,9 +90,8 @@ pub(crate) async fn run<S: Runtime>(
             context.runtime.sleep(REFUSE).await;
             let _late = answered().await;
             // A node that was cut off may have applied its turn, but not yet the end of the plan.
-            // Unlike a barrier, a read does not compete with writes, but it needs a feature level.
-            let is_current = matches!(context.command(Command::ConfirmRead).await, Some(Ok(_)))
-                || drain::decide(&context, control::Command::Barrier).await;
+            // A read would not do: it also succeeds while the other voters' disks stall.
+            let is_current = drain::decide(&context, control::Command::Barrier).await;
             // Meanwhile a link may have failed, or the node may have got sessions.
             if is_current && !is(|view| view.is_only_bridge) && drain::is_handed_over(&context) {
                 return;

@@ -9,8 +9,8 @@
 //! * I3. A batch requests no tick while Raft has no room for it and the oldest proposal is
 //!   internal. I1 and I2 still flush it. Otherwise back-to-back placements of sessions would fill a
 //!   small backlog, and starve the host's writes.
-//! * I4. Nor does it during a leadership transfer. If that fails, the batch is appended at once; a
-//!   rejected proposal would wait for the timer of its proposer.
+//! * I4. Nor does it during a leadership transfer. If that fails, the batch is appended at once,
+//!   while a rejected proposal waits for the timer of its proposer.
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;

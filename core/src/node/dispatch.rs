@@ -2,8 +2,8 @@
 //!
 //! Events go to higher layers (`Died`, `Committed`, `RoleChanged`), commands to lower ones
 //! (`Propose`, `Append`, `Send`). Outputs are handled depth first, in order: so when a subsystem
-//! receives an event, all earlier outputs have taken effect. Every match is exhaustive: a new
-//! output breaks the build exactly where a decision is due.
+//! receives an event, all earlier outputs have taken effect. Only Raft's messages do not wait for
+//! those. Every match is exhaustive: a new output breaks the build exactly where a decision is due.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -16,11 +16,11 @@ use crate::control;
 use crate::durable::Record;
 use crate::gossip::{Gossip, RESERVED_PREFIX, StateEvent};
 use crate::health::{LINKS_KEY, UNREACHABLE_KEY};
-use crate::id::{LogIndex, NodeId, Peer, RoleName, Ticket};
+use crate::id::{LogIndex, NodeId, Peer, Ticket};
 use crate::membership::{JoinOutcome, Member};
 use crate::notice::Notice;
 use crate::payload::Payload;
-use crate::placement::{CANDIDATE_PREFIX, STALLED_KEY};
+use crate::placement::STALLED_KEY;
 use crate::wire::Message;
 use crate::{balance, gossip, health, membership, placement, raft};
 
@@ -404,10 +404,6 @@ impl Node {
                 if let StateEvent::Forgotten { owner } = event {
                     next.push(Work::Balance(balance::Input::Node(owner.node)));
                     next.extend(to_reader(owner, UNREACHABLE_KEY, None));
-                } else if let StateEvent::Changed { key, .. } = &event
-                    && self.is_report_for_a_free_role(key)
-                {
-                    next.push(REVIEW_PLACEMENT);
                 }
                 self.notify(Notice::State(event));
             }
@@ -415,20 +411,6 @@ impl Node {
                 self.report(Notice::GossipFault { from, fault }, Duration::ZERO);
             }
         }
-    }
-
-    /// Other reports do not matter to the leader yet, and hosts may renew them at every write.
-    fn is_report_for_a_free_role(&self, key: &str) -> bool {
-        let role = key
-            .strip_prefix(CANDIDATE_PREFIX)
-            .and_then(|it| RoleName::new(it).ok());
-        let is_free = |role| {
-            self.control
-                .state()
-                .role(&role)
-                .is_none_or(|it| it.holder.is_none())
-        };
-        self.raft.soft_state().role == raft::Role::Leader && role.is_some_and(is_free)
     }
 
     /// Writes a reserved key.
@@ -520,8 +502,8 @@ impl Node {
         }
     }
 
-    /// Messages leave at once. Queued work, such as an applied entry, can cause a proposal, whose
-    /// append must not overtake them.
+    /// Messages leave at once if they can. Queued work, such as an applied entry, can cause a
+    /// proposal, whose append should not overtake them.
     fn on_raft(&mut self, output: raft::Output, next: &mut Vec<Work>) {
         let may_leave = |to| to != self.me.node && self.gate.is_open();
         match output {

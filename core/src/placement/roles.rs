@@ -190,7 +190,8 @@ impl Roles {
             |new: &Peer| live_holder.is_none_or(|old| can_relieve(*new, old, &role, cluster));
         let candidate = self.candidate(spec, review, can_take_over);
         let Some(holder) = candidate.filter(can_take_over) else {
-            // Placement is not notified of a better report for a role that is held.
+            // Placement is not notified of a better report. If it were, the first of several
+            // concurrent reports would win, and not that with the most data.
             return review.again_at(now + RETRY);
         };
         if let Some(old) = state.holder.filter(|old| !cluster.is_live(*old)) {

@@ -91,11 +91,6 @@ impl Progress {
         self.last_contact.is_some_and(|at| now.since(at) < timeout)
     }
 
-    /// Whether it was declared dead, or has lost its connection before it ever answered.
-    pub(super) fn is_dead(&self) -> bool {
-        self.is_disconnected && self.last_contact.is_none()
-    }
-
     pub(super) fn gets_every_heartbeat(&self, now: Time) -> bool {
         self.every_heartbeat_until.is_some_and(|until| now < until)
     }

@@ -190,6 +190,8 @@ impl Raft {
             transfer.give_up_at_most = transfer.give_up_at_most.min(extended);
             state.lease.end();
             let to = transfer.to;
+            // The end of the target's drain may be committed, and it obeys only if it knows that.
+            self.on_send_commit(to);
             self.send(to, Message::TimeoutNow(TimeoutNow { term: self.term }));
         }
     }
@@ -245,6 +247,13 @@ impl Raft {
             // Its removal ends with a transfer, and two targets would split the vote.
             return Err(TransferRefused::NotLeader { leader: None });
         }
+        let has_answered = |node| {
+            state
+                .followers
+                .get(&node)
+                .is_some_and(|it| it.last_contact.is_some())
+        };
+        let is_dead = |node| !self.reachable.contains(&node) && !has_answered(node);
         match to {
             Some(to) if to == self.me => Err(TransferRefused::AlreadyLeads),
             Some(to) if !self.voters.now().contains(&to) => match self.reachable.contains(&to) {
@@ -252,9 +261,7 @@ impl Raft {
                 false => Err(TransferRefused::Unknown),
             },
             Some(to) if !self.may_take_over(to, members) => Err(TransferRefused::Witness),
-            Some(to) if state.followers.get(&to).is_some_and(Progress::is_dead) => {
-                Err(TransferRefused::NoReachableVoter)
-            }
+            Some(to) if is_dead(to) => Err(TransferRefused::NoReachableVoter),
             Some(to) => Ok(to),
             None => {
                 let timeout = self.config.election_timeout_max;

@@ -91,11 +91,21 @@ fn default_transfer_target_is_a_connected_voter() {
 fn transfer_to_a_dead_voter_is_refused_at_once() {
     let mut cluster = Cluster::new(3, 0, 33);
     let leader = cluster.elect();
-    let node = others(&cluster, leader)[0];
-    cluster.step(leader, Input::PeerDown { node, dead: true });
-    transfer(&mut cluster, leader, Some(node));
-    let refused = Err(TransferRefused::NoReachableVoter);
-    assert_eq!(cluster.nodes[&leader].transfers, [refused]);
+    let [node, next] = others(&cluster, leader)[..] else {
+        unreachable!()
+    };
+    cluster.run(100 * MS);
+    cluster.crash(node, 0);
+    for voter in [leader, next] {
+        cluster.step(voter, Input::PeerDown { node, dead: true });
+    }
+    for (leader, successor) in [(leader, next), (next, leader)] {
+        transfer(&mut cluster, leader, Some(node));
+        let refused = Err(TransferRefused::NoReachableVoter);
+        assert_eq!(cluster.nodes[&leader].transfers, [refused]);
+        transfer(&mut cluster, leader, Some(successor));
+        cluster.run(100 * MS);
+    }
 }
 
 #[test]
