@@ -210,10 +210,14 @@ fn learner_cannot_change_voters_or_roles_and_removes_only_itself() {
     let mut cluster = formed_cluster(3, 2);
     let leader = NodeId(cluster.leader().expect("gathered"));
     let grant = control::Command::GrantRole {
-        role: RoleName::new("primary").expect("a name"),
+        role: RoleName::new("archive").expect("a name"),
         holder: cluster.node(4).view().me(),
         expected: Epoch(0),
     };
+    cluster.run_until(1_000, "the leader has granted its own role", |c| {
+        !c.node(1).view().control().state().roles().is_empty()
+    });
+    let roles = cluster.node(1).view().control().state().roles().clone();
     let change = |change| control::Command::ChangeVoters(change);
     let refused = [
         grant,
@@ -229,8 +233,7 @@ fn learner_cannot_change_voters_or_roles_and_removes_only_itself() {
         assert_eq!(outcome, Err(Refused::NeedsVoter { leader }), "{command:?}");
     }
     let control = cluster.node(1).view().control().state();
-    let mut holders = control.roles().values().filter_map(|role| role.holder);
-    assert!(control.removed().is_empty() && holders.all(|it| it.node == leader));
+    assert!(control.removed().is_empty() && *control.roles() == roles);
     let resolve = control::Command::Transactions(control::TransactionCommand::Resolve {
         epoch: Epoch(1),
         numbers: Vec::new(),

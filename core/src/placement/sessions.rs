@@ -11,7 +11,7 @@
 //! * I1: the leader takes no bucket from a living owner. The owner hands it over by itself, when it
 //!   drains or the bucket has a target. A draining node gets nothing. As a backup it is replaced
 //!   by a target, so that the bucket never has a single copy, unless no node can be the target.
-//!   That waits while a replica's disk stalls: it serves the bucket only until the epoch changes.
+//!   No target is named while a replica's disk stalls: that replica would miss the new epoch.
 //! * I2: an owner that the leader does not know may be alive: a leader that has just started knows
 //!   no members yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
 //! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
@@ -91,12 +91,8 @@ impl SessionPlacement {
         let lags = |it: &Peer| is_stalled(cluster, *it) || review.is_behind(it.node);
         plan.in_doubt = review.outage.in_doubt(cluster).map(|it| it.0).collect();
         plan.lagging = members.values().map(Member::peer).filter(lags).collect();
-        plan.stalled = plan
-            .lagging
-            .iter()
-            .copied()
-            .filter(|it| is_stalled(cluster, *it))
-            .collect();
+        plan.stalled = plan.lagging.clone();
+        plan.stalled.retain(|it| is_stalled(cluster, *it));
         if placement.pause.is_some() {
             *self = SessionPlacement::default();
             return self.propose(plan.replace_restarted(buckets), review);

@@ -152,9 +152,9 @@ impl Raft {
         let joint = self.voters.changing_to(next);
         // The first answer to a new leader may be on its way.
         let heartbeats = u32::try_from(state.heartbeats).unwrap_or(u32::MAX);
-        let is_new = self.config.heartbeat_interval.saturating_mul(heartbeats) < timeout;
+        let is_new_leader = self.config.heartbeat_interval.saturating_mul(heartbeats) < timeout;
         let may_answer =
-            |it: &Progress| it.is_reachable(now, timeout) || is_new && !it.is_disconnected;
+            |it: &Progress| it.is_reachable(now, timeout) || is_new_leader && !it.is_disconnected;
         match is_forced || state.reached(&joint.settled(), (self.me, true), may_answer) {
             true => Ok(joint),
             false => Err(ChangeRefused::NoMajority),

@@ -820,9 +820,7 @@ impl Raft {
 
     fn check_proposal(&self, bytes: usize, is_internal: bool) -> Result<(), Rejection> {
         // A leader's own removal stays its last entry, so that a successor has its whole log.
-        if !matches!(&self.state, RaftState::Leader(state) if state.transfer.is_none())
-            || !self.voters.contains(self.me)
-        {
+        if !self.is_leader() || self.is_transferring() || !self.voters.contains(self.me) {
             return Err(Rejection::NotLeading);
         }
         match self.fits_backlog(bytes, if is_internal { 2 } else { 0 }) {

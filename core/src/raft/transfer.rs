@@ -142,11 +142,12 @@ impl Raft {
     pub(super) fn on_timeout_now(&mut self, now: Time, from: NodeId, call: TimeoutNow) {
         // The leader cannot know of a leave that has just begun, and would accept no proposal until
         // it gives up. So this node takes over, and passes leadership on.
-        let has_just_begun = now < self.accepts_transfer_until;
+        let has_just_begun_to_leave =
+            now < self.accepts_transfer_until && !self.is_witness && !self.is_draining;
         let is_due = call.term == self.term
             && self.leader == Some(from)
             && from != self.me
-            && (!self.should_not_lead() || has_just_begun && !self.is_witness && !self.is_draining);
+            && (!self.should_not_lead() || has_just_begun_to_leave);
         if is_due && matches!(self.state, RaftState::Follower) && self.term.0 < u64::MAX {
             self.stats.elections_by_transfer += 1;
             self.become_candidate(now, Cause::LeadershipTransferred, true);
@@ -247,13 +248,8 @@ impl Raft {
             // Its removal ends with a transfer, and two targets would split the vote.
             return Err(TransferRefused::NotLeader { leader: None });
         }
-        let has_answered = |node| {
-            state
-                .followers
-                .get(&node)
-                .is_some_and(|it| it.last_contact.is_some())
-        };
-        let is_dead = |node| !self.reachable.contains(&node) && !has_answered(node);
+        let last_contact = |node| state.followers.get(&node)?.last_contact;
+        let is_dead = |node| !self.reachable.contains(&node) && last_contact(node).is_none();
         match to {
             Some(to) if to == self.me => Err(TransferRefused::AlreadyLeads),
             Some(to) if !self.voters.now().contains(&to) => match self.reachable.contains(&to) {
@@ -382,7 +378,7 @@ impl Raft {
         self.is_witness || self.is_draining || self.leaving.contains(&self.me)
     }
 
-    /// Whether another node may be a transfer target (W3). It must outlast a change of the voters.
+    /// Whether another node may be a transfer target (W3). One that a change removes may not.
     pub(super) fn may_take_over(&self, node: NodeId, members: &impl Members) -> bool {
         self.voters.now().contains(&node)
             && !self.leaving.contains(&node)

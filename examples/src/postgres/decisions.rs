@@ -112,7 +112,7 @@ impl StateMachine for Decisions {
             Decision::Replayed(standbys) => self.replayed.extend(standbys),
             Decision::Order(node, order) => self.orders.extend([(node, order)]),
             Decision::Done(node) => self.orders.retain(|it, _| *it != node),
-            // Of concurrent commands, the one counts that has changed the placement last.
+            // Of concurrent commands, the last one to change the placement wins.
             Decision::Pause(entry, _) if entry < self.last_pause => {}
             Decision::Pause(entry, end) => {
                 (self.last_pause, self.pause) = (entry, end.map(|end| (entry, end)));

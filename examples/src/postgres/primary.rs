@@ -742,8 +742,8 @@ impl Node {
         if !is_strict || up.iter().any(|it| it.tags.priority() > 0) {
             up.retain(|it| it.tags.priority() > 0);
         }
-        // A promotion would wait for the others. But if there are only such standbys, their copies
-        // of the commits are worth more.
+        // A promotion waits for a synchronous standby that cannot be fenced. Such standbys count
+        // only if there is no other, so that replication stays synchronous.
         let can_be_fenced = |it: &Status| !it.ignores_reloads && it.state != State::Starting;
         if up.iter().any(can_be_fenced) {
             up.retain(can_be_fenced);

@@ -487,6 +487,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let command = control::Command::Placement(PlacementCommand::Drain { peer });
     let LogIndex(index) = decide(&client, command).await.map_err(in_doubt)?;
     let decided_at = Instant::now();
+    let drains = |it: &Value| it["node"] == drained.0 && it["drains"] == true;
     let handed_over = async {
         loop {
             let own = cluster(&itself).await?;
@@ -502,7 +503,6 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
                 |it: &Value| it["node"] == drained.0 && (it["leads"] == true || holds_roles(it));
             let is_current =
                 [&cluster, &own].map(|it| it["applied"].as_u64() >= Some(index)) == [true; 2];
-            let drains = |it: &Value| it["node"] == drained.0 && it["drains"] == true;
             if is_current && !members_of(&own).any(drains) {
                 return Ok(None);
             }
@@ -555,7 +555,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         .flat_map(roles_of);
     let had = Vec::from_iter(had);
     // An earlier run may have moved its roles already, to any voter.
-    let is_repeated = members_of(&before).any(|it| it["node"] == drained.0 && it["drains"] == true);
+    let is_repeated = members_of(&before).any(drains);
     let is_silent_successor = |it: &&Value| {
         roles_of(it).any(|role| had.contains(&role) || is_repeated && it["votes"] == true)
             && healthy.iter().all(|node| it["node"] != node.0)
