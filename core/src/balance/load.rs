@@ -58,11 +58,13 @@ pub(super) struct Load {
     fastest: Arc<AtomicI32>,
     /// Requests of other routers in flight at the node.
     pending: AtomicU32,
+    /// When they were counted.
+    counted: AtomicU64,
     /// The load that the node reported, in permille.
     busy: AtomicU32,
     /// When that report arrived.
     reported: AtomicU64,
-    /// When the latency or the requests of other routers were measured.
+    /// When the latency was measured.
     measured: AtomicU64,
 
     /// The cost of the distance to the node, and the weights of latency and load.
@@ -184,9 +186,9 @@ impl<H> InFlight<H> {
         }
         if let Some(report) = report {
             // The node counts this router's requests too.
-            let own = Arc::strong_count(&self.shared) - 1;
-            let others = usize::from(report.pending).saturating_sub(own);
-            load.on_report(now, others, report.busy);
+            let own = u16::try_from(Arc::strong_count(&self.shared) - 1).unwrap_or(u16::MAX);
+            load.set_pending(now, report.pending.saturating_sub(own));
+            load.set_busy(now, report.busy);
         }
         load.on_success(now, log2(now.since(self.since).as_nanos()));
         self.forget();
@@ -202,11 +204,14 @@ impl<H> InFlight<H> {
         self.forget();
     }
 
-    /// The node had no room for the request: it is busy, not broken.
+    /// The node had no room for the request: it is busy, not broken. So it has more requests than
+    /// was known. Unlike a latency, that number fades within seconds.
     pub fn refused(self, now: Time) {
         let load = &self.shared.load;
         load.silent_since.store(now.as_nanos(), Relaxed);
-        load.raise(now, load.doubled_latency());
+        let pending = u16::try_from(2 * load.pending_at(now) + 1);
+        load.set_pending(now, pending.unwrap_or(u16::MAX));
+        load.update_cost(now);
         self.forget();
     }
 
@@ -295,13 +300,9 @@ impl Load {
         self.slow_path_until.store(until, Relaxed);
     }
 
-    fn age(&self, now: Time) -> Duration {
-        now.since(Time(self.measured.load(Relaxed)))
-    }
-
     /// How often the age of the latency has halved its weight.
     fn staleness(&self, now: Time) -> u64 {
-        halvings(self.age(now))
+        halvings(now.since(Time(self.measured.load(Relaxed))))
     }
 
     /// How much aging has lowered the cost of the latency, with the latency capped at `at_most`.
@@ -341,17 +342,18 @@ impl Load {
 
     /// Requests of other routers in flight by now: their number halves every half second.
     pub(super) fn pending_at(&self, now: Time) -> u32 {
-        let halves = self.age(now).as_millis() / 500;
+        let halves = now.since(Time(self.counted.load(Relaxed))).as_millis() / 500;
         self.pending.load(Relaxed) >> halves.min(31)
     }
 
-    /// Records the load report of a reply.
-    fn on_report(&self, now: Time, others: usize, busy: Permille) {
-        let others = u32::try_from(others).unwrap_or(0);
-        self.pending.store(others, Relaxed);
+    fn set_pending(&self, now: Time, others: u16) {
+        self.pending.store(others.into(), Relaxed);
+        self.counted.store(now.as_nanos(), Relaxed);
+    }
+
+    fn set_busy(&self, now: Time, busy: Permille) {
         self.busy.store(busy.get().into(), Relaxed);
         self.reported.store(now.as_nanos(), Relaxed);
-        self.measured.store(now.as_nanos(), Relaxed);
         if busy.get() > BUSY {
             let until = now + BUSY_FOR;
             self.slow_path_until.fetch_max(until.as_nanos(), Relaxed);
@@ -381,7 +383,6 @@ impl Load {
     }
 
     fn learn(&self, now: Time, latency: i32) {
-        self.pending.store(self.pending_at(now), Relaxed);
         self.latency.store(latency.min(LATENCY_MAX), Relaxed);
         self.measured.store(now.as_nanos(), Relaxed);
         self.update_cost(now);
@@ -390,10 +391,9 @@ impl Load {
     /// Updates the cost of the node, and that of the requests of other routers.
     fn update_cost(&self, now: Time) {
         self.update_own_cost(now);
-        let others = self.pending_at(now).min(u16::MAX.into());
         let request_weight = self.request_weight.load(Relaxed);
-        self.others
-            .store(others.saturating_mul(request_weight), Relaxed);
+        let others = self.pending_at(now).saturating_mul(request_weight);
+        self.others.store(others, Relaxed);
     }
 
     /// Sums the cost up. A node whose latency is unknown costs as much as the fastest one, and an

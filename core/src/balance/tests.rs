@@ -1516,6 +1516,33 @@ fn node_that_refuses_its_first_request_does_not_look_fast() {
 }
 
 #[test]
+fn nodes_get_their_shares_back_soon_after_all_have_refused() {
+    let (mut table, fast) = (Table::of(3), Duration::from_millis(1));
+    for node in 1..=3 {
+        table.done(node, fast, None);
+        (0..100).for_each(|_| table.begin_at(node).refused(table.now));
+    }
+    for _ in 0..8 {
+        table.now = table.now + Duration::from_secs(1);
+        (0..100).for_each(|_| table.done(1, fast, Some(Report::default())));
+        table.learn([]);
+    }
+    assert_eq!(table.shares(&ANY(), 300, 3), [100; 3]);
+}
+
+#[test]
+fn reported_requests_fade_while_replies_carry_no_report() {
+    let (mut table, fast) = (Table::of(2), Duration::from_millis(1));
+    let (pending, busy) = (100, Permille::new(0));
+    table.done(1, fast, Some(Report { pending, busy }));
+    for _ in 0..50 {
+        table.now = table.now + Duration::from_millis(100);
+        (1..=2).for_each(|node| table.done(node, fast, None));
+    }
+    assert_eq!(table.shares(&ANY(), 200, 2), [100; 2]);
+}
+
+#[test]
 fn last_fit_node_keeps_requests_in_the_data_centre() {
     let mut table = Table::of(11);
     table.learn([offered_from(11, zone("ams"), [])]);
