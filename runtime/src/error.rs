@@ -255,8 +255,8 @@ pub enum Error {
     },
     /// A message, request, session state or transaction is too long. A stream may have any length.
     #[error(
-        "{len} bytes are too many, at most {max} are allowed (for a message that is \
-         transport.message_bytes_max, for a request a quarter of transport.credit_bytes)"
+        "{len} bytes are too many, at most {max} are allowed; transport.message_bytes_max sets the \
+         limit of messages, and transport.credit_bytes that of requests; other limits are fixed"
     )]
     TooLarge {
         /// The actual length, in bytes.

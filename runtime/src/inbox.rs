@@ -386,12 +386,22 @@ impl Inbox {
         usage
     }
 
-    /// Refuses a message of this node to itself that is longer than any message may be.
+    /// Refuses a message that is longer than any message may be.
     pub(crate) fn check_len(&self, message: &[u8]) -> Result<(), Error> {
         let (len, max) = (message.len(), self.queue.config.message_bytes_max);
         match len > max {
             true => Err(Error::TooLarge { len, max }),
             false => Ok(()),
+        }
+    }
+
+    /// Refuses what another node would not take in one piece, so that the target does not matter.
+    pub(crate) fn check_plain_len(&self, message: &[u8]) -> Result<(), Error> {
+        let config = &self.queue.config;
+        let max = config.message_bytes_max.min(config.credit_bytes / 4);
+        match message.len() {
+            len if len > max => Err(Error::TooLarge { len, max }),
+            _ => Ok(()),
         }
     }
 

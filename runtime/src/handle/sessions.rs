@@ -115,7 +115,8 @@ impl Drop for CancelOnDrop<'_> {
 }
 
 impl<S: Runtime> Sessions<S> {
-    /// Opens a new session. Give its id to the client, which presents it when it reconnects.
+    /// Opens a new session. Give its id to the client, which presents it when it reconnects. Waits
+    /// until the session's bucket has an owner; without a quorum that wait may not end.
     ///
     /// The id is not a secret and does not authenticate the client, so authenticate it separately.
     /// If the future is dropped, the id is lost and the session expires after an hour.

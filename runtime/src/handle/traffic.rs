@@ -33,7 +33,8 @@ const OWN_AGAIN: Duration = Duration::from_millis(10);
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Sends a message to the host of `target`, a member of the cluster. Resolves when it is in the
-    /// other host's inbox; waits while the other host is behind.
+    /// other host's inbox; waits while the other host is behind. A dead or unknown target gets 5 s
+    /// to connect, so a send outlasts a quick restart.
     ///
     /// ```
     /// # use quorate_runtime::{ClusterNetworkManager, Error, NodeId, runtime::Runtime};
@@ -115,9 +116,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// [`Error::Backlog`] when there is no room, [`Error::Unreachable`] when there is no
-    /// connection. [`Error::TooLarge`] when a message is longer than `transport.message_bytes_max`,
-    /// or one to another node is longer than a quarter of `transport.credit_bytes`. [`Error`] when
-    /// the node is not running.
+    /// connection. [`Error::TooLarge`] when a message is longer than `transport.message_bytes_max`
+    /// or a quarter of `transport.credit_bytes`. [`Error`] when the node is not running.
     pub fn try_send_message(
         &self,
         target: NodeId,
@@ -125,7 +125,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         priority: Priority,
     ) -> Result<(), Error> {
         if target == self.inner.name.node {
-            self.inner.inbox.check_len(message.as_ref())?;
+            self.inner.inbox.check_plain_len(message.as_ref())?;
             let own = self.own_message(priority, message.as_ref());
             let kept = self.inner.inbox.offer(own);
             return kept.map_err(|_| self.stop_reason_or(Error::Backlog { target }));
@@ -219,7 +219,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// # Errors
     /// The request was certainly not executed after [`Error::Unreachable`] (no connection within
-    /// `timeout`), [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`],
+    /// `timeout` or 5 s), [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`],
     /// [`Error::TooLarge`] (longer than a quarter of `transport.credit_bytes`). It may have been
     /// executed after [`Error::Timeout`], [`Error::Unanswered`], and [`Error::Disconnected`], which
     /// occurs when `target` is declared dead while the request waits.
@@ -270,7 +270,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         deadline: Time,
         payload: &[u8],
     ) -> Result<Answered, Error> {
-        self.inner.inbox.check_len(payload)?;
+        self.inner.inbox.check_plain_len(payload)?;
         let (answer, answered) = async_channel::bounded(1);
         let own = Incoming {
             deadline: Some(deadline),

@@ -719,6 +719,20 @@ async fn batch_with_a_message_that_is_too_long_for_the_peer_is_not_sent() {
 }
 
 #[tokio::test]
+async fn request_to_the_own_node_has_the_same_limit_as_others() {
+    let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
+    let (class, len, max) = (MessagePriority::Normal, (1 << 20) + 1, 1 << 20);
+    assert_eq!(pair.send(class, text(1)).await, Ok(()));
+    for target in [A, B] {
+        let asked = (pair.a).request(target, text(len), class, Duration::from_secs(5));
+        assert_eq!(asked.await, Err(Error::TooLarge { len, max }));
+        let sent = pair.a.try_send_message(target, text(len), class);
+        assert_eq!(sent, Err(Error::TooLarge { len, max }));
+    }
+    pair.end().await;
+}
+
+#[tokio::test]
 async fn batch_with_a_message_that_is_too_long_is_not_sent() {
     let limit = |config: &mut Config| config.transport.message_bytes_max = 2 << 20;
     let pair = Pair::<TokioRuntime, TokioRuntime>::adjusted(limit).await;
