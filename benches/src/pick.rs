@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use cpu_time::ThreadTime;
-use quorate_core::balance::{Holders, Request, Routes, Snapshot, Target, Viewpoint};
+use quorate_core::balance::{Holders, Report, Request, Routes, Snapshot, Target, Viewpoint};
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::time::Time;
 use tower::Service;
@@ -51,6 +51,22 @@ fn routes(nodes: u64) -> Routes<()> {
         begun.done(Time(nth + 10_000_000 + nth % 7 * 100_000), None);
     }
     routes
+}
+
+/// Builds a routing table whose nodes have reported up to 15 requests, so that costs differ widely.
+fn uneven_routes(nodes: u64) -> Routes<()> {
+    let routes = routes(nodes);
+    for nth in 0..20 * nodes {
+        let pick = routes.pick(&Request::default(), Time(nth), nth);
+        let pick = pick.expect("somebody is there");
+        let report = Report {
+            pending: (pick.target().peer.node.0 * 7 % 16) as u16,
+            ..Report::default()
+        };
+        let begun = pick.begin(Time(nth));
+        begun.done(Time(nth + 10_000_000), Some(report));
+    }
+    routes.next(snapshot(nodes), None, Time(20_000_000), |_| ())
 }
 
 /// Returns nanoseconds per call in thread CPU time, which other processes disturb little.
@@ -148,7 +164,7 @@ fn on_two_threads(choose: impl Fn() -> f64 + Sync) -> f64 {
 /// Compares the costs at three sizes.
 pub fn run(rounds: u32, mut show: impl FnMut(Figure)) {
     for nodes in [10, 100, 1000] {
-        let table = routes(nodes);
+        let (table, uneven) = (routes(nodes), uneven_routes(nodes));
         let map = (1..=nodes).map(|node| (node, (true, node as f64)));
         let map = RwLock::new(map.collect::<HashMap<_, _>>());
         let pending = || {
@@ -173,6 +189,7 @@ pub fn run(rounds: u32, mut show: impl FnMut(Figure)) {
                 contender_of("ours, measured", || {
                     ours_measured(&routes(nodes), CHOICES / 4)
                 }),
+                contender_of("ours, uneven", || ours(&uneven, CHOICES)),
             ],
         );
         for peer in 1..5 {
@@ -182,6 +199,9 @@ pub fn run(rounds: u32, mut show: impl FnMut(Figure)) {
         }
         let case = format!("{nodes} nodes, with the clock and the latency");
         let figures = results.compare(BENCH, &case, &[NANOS], (5, 3));
+        figures.into_iter().for_each(&mut show);
+        let case = format!("{nodes} nodes, unevenly loaded");
+        let figures = results.compare(BENCH, &case, &[NANOS], (6, 2));
         figures.into_iter().for_each(&mut show);
         for peer in 2..5 {
             let case = format!("{nodes} nodes, counted in flight");

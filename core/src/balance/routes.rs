@@ -8,7 +8,8 @@
 //! 2. The counter selects two candidates of the group: the node whose turn it is, and a random
 //!    rival. The first gets the request, unless the rival is clearly cheaper. So equal nodes get
 //!    equal shares, and the routers do not all rush to one node, as they would if each picked the
-//!    best node by load reports that are a second old.
+//!    best node by load reports that are a second old. If both cost far more than the mean, the
+//!    adaptive strategy also compares the winner with that of a second pair.
 //! 3. **Soft filters** (suspicion, failures, slow start, a busy node) cause a few more draws, then
 //!    draws in the next data centre. If those find no node, the soft filters are dropped.
 //!
@@ -69,6 +70,8 @@ pub struct Routes<H> {
     weights: Weights,
     /// A rival gets the request if its cost is lower by more than this.
     margin: i32,
+    /// If the winner of a pair costs more than this, a second pair is drawn.
+    costly: i32,
     /// The fast path applies: no node names tables, and a pick compares only two nodes.
     has_fast_path: bool,
     /// The lowest latency of any node, as 256 times its logarithm. The loads share it.
@@ -186,6 +189,7 @@ impl<H> Routes<H> {
             strategy: Strategy::default(),
             weights: Weights::default(),
             margin: 0,
+            costly: i32::MAX,
             has_fast_path: false,
             fastest: Arc::default(),
             began: now,
@@ -262,6 +266,9 @@ impl<H> Routes<H> {
             snapshot,
             ..Routes::new(self.viewpoint.clone(), self.began)
         };
+        if let Strategy::Adaptive(_) = strategy {
+            routes.costly = routes.mean_cost().saturating_add(2 * routes.margin);
+        }
         if strategy == Strategy::LocalityAware {
             let (targets, own) = (
                 routes.snapshot.targets(),
@@ -282,6 +289,12 @@ impl<H> Routes<H> {
         let compares_all = |turns| routes.compares_all(turns);
         routes.has_fast_path = routes.tables.is_empty() && !routes.any.iter().any(compares_all);
         routes
+    }
+
+    fn mean_cost(&self) -> i32 {
+        let costs = (0..self.nodes.len()).map(|index| i64::from(self.cost(index)));
+        let mean = costs.sum::<i64>() / self.nodes.len().max(1) as i64;
+        i32::try_from(mean).unwrap_or(i32::MAX)
     }
 
     /// The known latencies of these nodes, each as 256 times its logarithm.
@@ -546,8 +559,8 @@ impl<H> Routes<H> {
         self.pick_slow(request, context(tried), is_hot)
     }
 
-    /// The fast path: any node may serve the request, few requests are in flight, and no soft
-    /// filter applies to either candidate.
+    /// The fast path: any node may serve the request, few requests are in flight, no soft filter
+    /// applies to either candidate, and one pair is enough.
     #[inline(always)]
     fn pick_fast(&self, now: Time, turn: u64) -> Option<Drawn> {
         let [first, rival] = self.any.first()?.draw(turn);
@@ -559,10 +572,11 @@ impl<H> Routes<H> {
         let a = a.fast_path_cost(by_connections)?;
         let b = b.fast_path_cost(by_connections)?;
         let swaps = a - b > self.margin && a - b > self.margin_between(first, rival);
-        Some(match swaps {
-            true => [rival, first],
-            false => [first, rival],
-        })
+        let (drawn, cost) = match swaps {
+            true => ([rival, first], b),
+            false => ([first, rival], a),
+        };
+        (cost <= self.costly).then_some(drawn)
     }
 
     /// The slow path: only some nodes may serve the request, or a soft filter may apply.
@@ -779,7 +793,7 @@ impl<H> Routes<H> {
     }
 
     /// The node whose turn it is and a random rival; the rival first if it is cheaper by more than
-    /// the margin.
+    /// the margin. If the winner is costly, it is compared with the winner of a second pair.
     fn draw(&self, turns: &Schedule, turn: u64, tables: &[String], context: &PickContext) -> Drawn {
         // A missing table outweighs every verdict, and a verdict outweighs every cost.
         let rank = |index| {
@@ -796,10 +810,19 @@ impl<H> Routes<H> {
             let least = warm.min_by_key(|index| rank(*index));
             return [least.unwrap_or(first), first];
         }
-        if rank(first) - rank(rival) > self.margin_between(first, rival).into() {
-            [rival, first]
-        } else {
-            [first, rival]
+        let compare = |[first, rival]: Drawn| match rank(first) - rank(rival)
+            > self.margin_between(first, rival).into()
+        {
+            true => [rival, first],
+            false => [first, rival],
+        };
+        let drawn = compare([first, rival]);
+        if self.cost(drawn[0]) <= self.costly {
+            return drawn;
+        }
+        match compare(turns.draw(scramble(turn))) {
+            [other, _] if other != drawn[0] => compare([drawn[0], other]),
+            _ => drawn,
         }
     }
 

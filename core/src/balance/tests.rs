@@ -1516,6 +1516,19 @@ fn node_that_refuses_its_first_request_does_not_look_fast() {
 }
 
 #[test]
+fn request_rarely_goes_to_a_loaded_node_although_both_candidates_are_loaded() {
+    let mut table = Table::of(10);
+    let _in_flight: Vec<_> = (0..24).map(|nth| table.begin_at(1 + nth % 3)).collect();
+    // One pair in 15 consists of two loaded nodes, and two pairs in a row only once in 225.
+    let loaded = |table: &Table, request| table.shares(&request, 1000, 10)[..3].iter().sum();
+    table.learn([]);
+    let any: u64 = loaded(&table, ANY());
+    table.learn((1..=10).map(|node| offered(node, [has(None, &["orders"])])));
+    let reads = loaded(&table, Request::read("orders"));
+    assert!(any <= 15 && reads <= 15, "{any} and {reads} of 1000");
+}
+
+#[test]
 fn nodes_get_their_shares_back_soon_after_all_have_refused() {
     let (mut table, fast) = (Table::of(3), Duration::from_millis(1));
     for node in 1..=3 {
