@@ -281,6 +281,12 @@ impl Waiting {
         })
     }
 
+    /// Whether at least half as much waits as is in flight. A smaller batch would cost as much as
+    /// the one in flight, so its commands wait for the end of that one.
+    pub(super) fn is_worth_a_batch(&self) -> bool {
+        2 * self.bytes >= self.pace.unanswered()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

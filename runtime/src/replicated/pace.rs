@@ -75,6 +75,11 @@ impl Pace {
         self.unanswered >= BATCHES_IN_FLIGHT * self.limit
     }
 
+    /// The cost of the batches in flight.
+    pub(super) fn unanswered(&self) -> usize {
+        self.unanswered
+    }
+
     pub(super) fn longest_sample(&self) -> Duration {
         self.samples[0].max(self.samples[1])
     }

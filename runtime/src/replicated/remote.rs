@@ -34,7 +34,7 @@ use super::serving::{Outcome, Request, RequestKind};
 use crate::client::Client;
 use crate::error::Error;
 use crate::runtime::Runtime;
-use crate::yielding::yield_on_error;
+use crate::yielding::{yield_now, yield_on_error};
 
 /// The client tries the next node after this time without an answer.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -348,7 +348,8 @@ impl<S: Runtime> Taken<S> {
     /// Returns the next batch to send. If there is none, frees the client id.
     fn next(&mut self) -> Option<(&Number, Commands, &Sent)> {
         let (now, mut state) = (self.requests.now(), self.requests.lock());
-        let Some((commands, sent)) = state.waiting.next(now) else {
+        let is_due = self.requests.is_due(&state.waiting);
+        let Some((commands, sent)) = is_due.then(|| state.waiting.next(now)).flatten() else {
             state.free.extend(self.number.take());
             return None;
         };
@@ -419,18 +420,30 @@ impl<S: Runtime> Requests<S> {
         reply.unwrap_or(late).unwrap_or(Err(Error::Stopped))
     }
 
-    /// Queues a command. Returns a client id to send it under, if one is free.
+    /// Queues a command. Returns a client id to send it under, if one is free and a batch is due.
     fn add(&self, data: &[u8], caller: Caller) -> Result<Option<Number>, Error> {
         let mut state = self.lock();
         state
             .waiting
             .add(&Conditions::default(), data, caller, COMMANDS_MAX)?;
-        Ok(state.free.pop())
+        let is_due = self.is_due(&state.waiting);
+        Ok(state.free.pop_if(|_| is_due))
+    }
+
+    /// Whether to begin a request now. Commands are applied in order anyway, but a question must
+    /// not wait for a slow one.
+    fn is_due(&self, waiting: &commands::Waiting) -> bool {
+        !self.is_write || waiting.is_worth_a_batch()
     }
 
     /// Sends the queued commands under this client id, one request after another.
     async fn send_all(self: Arc<Self>, mut taken: Taken<S>) {
-        while let Some((number, commands, sent)) = taken.next() {
+        loop {
+            // Callers that are about to run, such as those just answered, join the next request.
+            yield_now::<S>().await;
+            let Some((number, commands, sent)) = taken.next() else {
+                return;
+            };
             let Commands {
                 conditions,
                 data,
