@@ -19,6 +19,10 @@ const FAILURES_MAX: u32 = 5;
 const EJECTION: Duration = Duration::from_secs(10);
 const EJECTIONS_MAX: u32 = 30;
 
+/// Each refusal doubles the assumed latency, and after this long one doubling ends.
+const REFUSAL: Duration = Duration::from_millis(500);
+const REFUSALS_MAX: u32 = 8;
+
 /// Above this load, in permille, a node gets no `Low` requests.
 pub(super) const BUSY: u16 = 850;
 /// How long a report of such a load stays valid. Each reply carries a new report.
@@ -72,6 +76,8 @@ pub(super) struct Load {
     by_latency: AtomicI32,
     by_load: AtomicI32,
 
+    /// When the last doubling by a refusal ends.
+    refusing_until: AtomicU64,
     failures_in_a_row: AtomicU32,
     ejections: AtomicU32,
     ejected_until: AtomicU64,
@@ -180,6 +186,7 @@ impl<H> InFlight<H> {
     pub fn done(self, now: Time, report: Option<Report>) {
         let load = &self.shared.load;
         load.silent_since.store(now.as_nanos(), Relaxed);
+        load.refusing_until.store(0, Relaxed);
         if load.staleness(now) > 0 {
             // This sample replaces the old mean.
             load.latency.store(0, Relaxed);
@@ -204,13 +211,14 @@ impl<H> InFlight<H> {
         self.forget();
     }
 
-    /// The node had no room for the request: it is busy, not broken. So it has more requests than
-    /// was known. Unlike a latency, that number fades within seconds.
+    /// The node had no room for the request: it is busy, not broken. It counts as twice as slow,
+    /// until it answers or half a second has passed.
     pub fn refused(self, now: Time) {
         let load = &self.shared.load;
         load.silent_since.store(now.as_nanos(), Relaxed);
-        let pending = u16::try_from(2 * load.pending_at(now) + 1);
-        load.set_pending(now, pending.unwrap_or(u16::MAX));
+        let until = Time(load.refusing_until.load(Relaxed)).max(now) + REFUSAL;
+        let until = until.min(now + REFUSAL * REFUSALS_MAX);
+        load.refusing_until.store(until.as_nanos(), Relaxed);
         load.update_cost(now);
         self.forget();
     }
@@ -409,6 +417,8 @@ impl Load {
             _ => latency - self.fastest.load(Relaxed),
         };
         let slower = (slower >> self.staleness(now)).max(self.slower_by_silence(now));
+        let refusing = Time(self.refusing_until.load(Relaxed)).since(now);
+        let slower = slower + 256 * refusing.as_millis().div_ceil(REFUSAL.as_millis()) as i32;
         // A report fades: only replies carry new ones, so it must not keep all requests away.
         let reported = Time(self.reported.load(Relaxed));
         let busy = self.busy.load(Relaxed) >> halvings(now.since(reported));

@@ -8,8 +8,8 @@
 //! 2. The counter selects two candidates of the group: the node whose turn it is, and a random
 //!    rival. The first gets the request, unless the rival is clearly cheaper. So equal nodes get
 //!    equal shares, and the routers do not all rush to one node, as they would if each picked the
-//!    best node by load reports that are a second old. If both cost far more than the mean, the
-//!    adaptive strategy also compares the winner with that of a second pair.
+//!    best node by load reports that are a second old. If the winner costs far more than the mean,
+//!    the adaptive strategy also compares it with the winner of a second pair.
 //! 3. **Soft filters** (suspicion, failures, slow start, a busy node) cause a few more draws, then
 //!    draws in the next data centre. If those find no node, the soft filters are dropped.
 //!
@@ -70,8 +70,6 @@ pub struct Routes<H> {
     weights: Weights,
     /// A rival gets the request if its cost is lower by more than this.
     margin: i32,
-    /// If the winner of a pair costs more than this, a second pair is drawn.
-    costly: i32,
     /// The fast path applies: no node names tables, and a pick compares only two nodes.
     has_fast_path: bool,
     /// The lowest latency of any node, as 256 times its logarithm. The loads share it.
@@ -142,7 +140,7 @@ impl<'a, H> Pick<'a, H> {
         self.routes.nodes[self.drawn[0]].entry.begin(now)
     }
 
-    /// Explains the choice. The table and the turn determine the candidates.
+    /// Explains the choice by the last two candidates that were compared.
     #[must_use]
     pub fn explain(&self) -> Choice {
         let [chosen, rival] = self.drawn;
@@ -189,7 +187,6 @@ impl<H> Routes<H> {
             strategy: Strategy::default(),
             weights: Weights::default(),
             margin: 0,
-            costly: i32::MAX,
             has_fast_path: false,
             fastest: Arc::default(),
             began: now,
@@ -266,9 +263,6 @@ impl<H> Routes<H> {
             snapshot,
             ..Routes::new(self.viewpoint.clone(), self.began)
         };
-        if let Strategy::Adaptive(_) = strategy {
-            routes.costly = routes.mean_cost().saturating_add(2 * routes.margin);
-        }
         if strategy == Strategy::LocalityAware {
             let (targets, own) = (
                 routes.snapshot.targets(),
@@ -289,12 +283,6 @@ impl<H> Routes<H> {
         let compares_all = |turns| routes.compares_all(turns);
         routes.has_fast_path = routes.tables.is_empty() && !routes.any.iter().any(compares_all);
         routes
-    }
-
-    fn mean_cost(&self) -> i32 {
-        let costs = (0..self.nodes.len()).map(|index| i64::from(self.cost(index)));
-        let mean = costs.sum::<i64>() / self.nodes.len().max(1) as i64;
-        i32::try_from(mean).unwrap_or(i32::MAX)
     }
 
     /// The known latencies of these nodes, each as 256 times its logarithm.
@@ -374,7 +362,18 @@ impl<H> Routes<H> {
                 tiers.push(by_capacity(&indices));
             }
         }
+        if let Strategy::Adaptive(_) = self.strategy {
+            for turns in &mut tiers {
+                turns.costly = self.mean_cost(turns).saturating_add(2 * self.margin);
+            }
+        }
         tiers
+    }
+
+    fn mean_cost(&self, turns: &Schedule) -> i32 {
+        let costs = turns.indices().iter().map(|it| self.cost(*it as usize));
+        let mean = costs.map(i64::from).sum::<i64>() / turns.indices().len().max(1) as i64;
+        i32::try_from(mean).unwrap_or(i32::MAX)
     }
 
     fn capacity(&self, index: usize) -> u64 {
@@ -563,7 +562,8 @@ impl<H> Routes<H> {
     /// applies to either candidate, and one pair is enough.
     #[inline(always)]
     fn pick_fast(&self, now: Time, turn: u64) -> Option<Drawn> {
-        let [first, rival] = self.any.first()?.draw(turn);
+        let turns = self.any.first()?;
+        let [first, rival] = turns.draw(turn);
         let (a, b) = (&self.nodes[first].entry, &self.nodes[rival].entry);
         if a.load().needs_slow_path(now) || b.load().needs_slow_path(now) {
             return None;
@@ -576,7 +576,7 @@ impl<H> Routes<H> {
             true => ([rival, first], b),
             false => ([first, rival], a),
         };
-        (cost <= self.costly).then_some(drawn)
+        (cost <= turns.costly).then_some(drawn)
     }
 
     /// The slow path: only some nodes may serve the request, or a soft filter may apply.
@@ -817,7 +817,7 @@ impl<H> Routes<H> {
             false => [first, rival],
         };
         let drawn = compare([first, rival]);
-        if self.cost(drawn[0]) <= self.costly {
+        if self.cost(drawn[0]) <= turns.costly {
             return drawn;
         }
         match compare(turns.draw(scramble(turn))) {

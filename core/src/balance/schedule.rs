@@ -27,6 +27,8 @@ pub(super) struct Schedule {
     heaviest: Option<(u32, Vec<u32>)>,
     /// 2^64 / `order.len()`, rounded up: a remainder by two multiplications (Lemire et al. 2019).
     reciprocal: u64,
+    /// If the winner of a pair costs more than this, the router draws a second pair.
+    pub(super) costly: i32,
 }
 
 impl Schedule {
@@ -55,6 +57,7 @@ impl Schedule {
             indices,
             reciprocal: (u64::MAX / (order.len() as u64).max(1)).wrapping_add(1),
             order,
+            costly: i32::MAX,
         }
     }
 

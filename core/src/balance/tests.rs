@@ -1525,7 +1525,18 @@ fn request_rarely_goes_to_a_loaded_node_although_both_candidates_are_loaded() {
     let any: u64 = loaded(&table, ANY());
     table.learn((1..=10).map(|node| offered(node, [has(None, &["orders"])])));
     let reads = loaded(&table, Request::read("orders"));
-    assert!(any <= 15 && reads <= 15, "{any} and {reads} of 1000");
+    assert!(any <= 15 && reads == any, "{any} and {reads} of 1000");
+}
+
+#[test]
+fn idle_nodes_that_drain_do_not_change_the_shares_of_others() {
+    let shares = [10, 20].map(|nodes| {
+        let mut table = Table::of(nodes);
+        let _in_flight: Vec<_> = (1..40).map(|nth| table.begin_at(1 + nth % 10)).collect();
+        table.learn((11..=nodes).map(|node| drain(peer(node), true)));
+        table.shares(&ANY(), 1000, 10)
+    });
+    assert_eq!(shares[0], shares[1]);
 }
 
 #[test]
@@ -1535,7 +1546,7 @@ fn nodes_get_their_shares_back_soon_after_all_have_refused() {
         table.done(node, fast, None);
         (0..100).for_each(|_| table.begin_at(node).refused(table.now));
     }
-    for _ in 0..8 {
+    for _ in 0..4 {
         table.now = table.now + Duration::from_secs(1);
         (0..100).for_each(|_| table.done(1, fast, Some(Report::default())));
         table.learn([]);
