@@ -281,10 +281,9 @@ impl Waiting {
         })
     }
 
-    /// Whether at least half as much waits as is in flight. A smaller batch would cost as much as
-    /// the one in flight, so its commands wait for the end of that one.
-    pub(super) fn is_worth_a_batch(&self) -> bool {
-        2 * self.bytes >= self.pace.unanswered()
+    /// Whether commands wait, but less than about half as many bytes as are in flight.
+    pub(super) fn is_short_batch(&self) -> bool {
+        !self.is_empty() && 2 * self.bytes < self.pace.unanswered()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -57,6 +57,9 @@ const FORGOTTEN_MAX: u32 = 5;
 /// Questions fail after this many attempts that a node has left unanswered: one of the answers is
 /// probably too long for a message, or takes longer than an attempt may.
 const UNANSWERED_MAX: u32 = 3;
+/// A short batch of commands waits this long for the end of a long one, so that it can join the
+/// next request. Alone it would cost the nodes as much as the long one: a sync and its messages.
+const LINGER: Duration = Duration::from_millis(1);
 /// Pause before a node that could not help is asked again.
 const PAUSE: Duration = Duration::from_millis(10);
 /// The pause doubles up to this with each node that does not serve the state. It is also the pause
@@ -348,8 +351,7 @@ impl<S: Runtime> Taken<S> {
     /// Returns the next batch to send. If there is none, frees the client id.
     fn next(&mut self) -> Option<(&Number, Commands, &Sent)> {
         let (now, mut state) = (self.requests.now(), self.requests.lock());
-        let is_due = self.requests.is_due(&state.waiting);
-        let Some((commands, sent)) = is_due.then(|| state.waiting.next(now)).flatten() else {
+        let Some((commands, sent)) = state.waiting.next(now) else {
             state.free.extend(self.number.take());
             return None;
         };
@@ -420,20 +422,13 @@ impl<S: Runtime> Requests<S> {
         reply.unwrap_or(late).unwrap_or(Err(Error::Stopped))
     }
 
-    /// Queues a command. Returns a client id to send it under, if one is free and a batch is due.
+    /// Queues a command. Returns a client id to send it under, if one is free.
     fn add(&self, data: &[u8], caller: Caller) -> Result<Option<Number>, Error> {
         let mut state = self.lock();
         state
             .waiting
             .add(&Conditions::default(), data, caller, COMMANDS_MAX)?;
-        let is_due = self.is_due(&state.waiting);
-        Ok(state.free.pop_if(|_| is_due))
-    }
-
-    /// Whether to begin a request now. Commands are applied in order anyway, but a question must
-    /// not wait for a slow one.
-    fn is_due(&self, waiting: &commands::Waiting) -> bool {
-        !self.is_write || waiting.is_worth_a_batch()
+        Ok(state.free.pop())
     }
 
     /// Sends the queued commands under this client id, one request after another.
@@ -441,6 +436,10 @@ impl<S: Runtime> Requests<S> {
         loop {
             // Callers that are about to run, such as those just answered, join the next request.
             yield_now::<S>().await;
+            if self.is_write && self.lock().waiting.is_short_batch() {
+                let client = self.access.lock().client.clone();
+                client.runtime().sleep(LINGER).await;
+            }
             let Some((number, commands, sent)) = taken.next() else {
                 return;
             };

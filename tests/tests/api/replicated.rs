@@ -1465,11 +1465,6 @@ async fn remote_callers_that_call_again_at_once_stay_in_one_entry() {
     for caller in 0..16 {
         let remote = remote.clone();
         callers.spawn(async move {
-            // Four miss the first batch. They wait for it, and join the second.
-            if caller >= 12 {
-                tokio::task::yield_now().await;
-                tokio::task::yield_now().await;
-            }
             for round in 0..20 {
                 assert!(matches!(
                     remote.apply(create(caller * 20 + round)).await,
@@ -1480,7 +1475,7 @@ async fn remote_callers_that_call_again_at_once_stay_in_one_entry() {
     }
     with_timeout(&TokioRuntime::default(), "replies", callers.join_all()).await;
     let entries = BTreeSet::from_iter(latest(&state).await.tables.into_values());
-    assert!(entries.len() <= 21, "{} entries", entries.len());
+    assert_eq!(entries.len(), 20);
 }
 
 /// With the default timeout, the calls would fail with `NotServed`.
