@@ -255,8 +255,9 @@ pub enum Error {
     },
     /// A message, request, session state or transaction is too long. A stream may have any length.
     #[error(
-        "{len} bytes are too many, at most {max} are allowed; transport.message_bytes_max sets the \
-         limit of messages, and transport.credit_bytes that of requests; other limits are fixed"
+        "{len} bytes are too many, at most {max} are allowed; transport.message_bytes_max limits \
+         messages, and a quarter of transport.credit_bytes limits requests and try_send_message; \
+         other limits are fixed"
     )]
     TooLarge {
         /// The actual length, in bytes.

@@ -395,7 +395,7 @@ impl Inbox {
         }
     }
 
-    /// Refuses what another node would not take in one piece, so that the target does not matter.
+    /// Refuses what is too long for one piece, as a connection to another node would.
     pub(crate) fn check_plain_len(&self, message: &[u8]) -> Result<(), Error> {
         let config = &self.queue.config;
         let max = config.message_bytes_max.min(config.credit_bytes / 4);
