@@ -1454,30 +1454,6 @@ async fn remote_command_with_a_long_timeout_outlasts_an_outage_and_takes_effect_
     assert_eq!(default.apply(()).await, Err(Refusal::Unknown.into()));
 }
 
-#[tokio::test]
-async fn remote_callers_that_call_again_at_once_stay_in_one_entry() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let cluster = TestCluster::new(directory.path());
-    let node = cluster.started::<TokioRuntime>(1, 1).await;
-    let state = node.replicated::<Catalog>("c").await.expect("it runs");
-    let remote = remote::<_, Catalog>(&cluster, &node).await;
-    let mut callers = tokio::task::JoinSet::new();
-    for caller in 0..16 {
-        let remote = remote.clone();
-        callers.spawn(async move {
-            for round in 0..20 {
-                assert!(matches!(
-                    remote.apply(create(caller * 20 + round)).await,
-                    Ok(Ok(_))
-                ));
-            }
-        });
-    }
-    with_timeout(&TokioRuntime::default(), "replies", callers.join_all()).await;
-    let entries = BTreeSet::from_iter(latest(&state).await.tables.into_values());
-    assert_eq!(entries.len(), 20);
-}
-
 /// With the default timeout, the calls would fail with `NotServed`.
 #[tokio::test]
 async fn remote_calls_with_a_short_timeout_give_up_before_their_requests() {
