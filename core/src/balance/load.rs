@@ -19,8 +19,9 @@ const FAILURES_MAX: u32 = 5;
 const EJECTION: Duration = Duration::from_secs(10);
 const EJECTIONS_MAX: u32 = 30;
 
-/// Each refusal doubles the assumed latency, and after this long one doubling ends.
+/// Each refusal doubles the assumed latency. It halves again once in this interval.
 const REFUSAL: Duration = Duration::from_millis(500);
+/// The most doublings by refusals at a time.
 const REFUSALS_MAX: u32 = 8;
 
 /// Above this load, in permille, a node gets no `Low` requests.
@@ -211,8 +212,8 @@ impl<H> InFlight<H> {
         self.forget();
     }
 
-    /// The node had no room for the request: it is busy, not broken. It counts as twice as slow,
-    /// until it answers or half a second has passed.
+    /// The node had no room for the request: it is busy, not broken. It counts as twice as slow
+    /// as before, until it answers or for at most four seconds.
     pub fn refused(self, now: Time) {
         let load = &self.shared.load;
         load.silent_since.store(now.as_nanos(), Relaxed);

@@ -810,11 +810,12 @@ impl<H> Routes<H> {
             let least = warm.min_by_key(|index| rank(*index));
             return [least.unwrap_or(first), first];
         }
-        let compare = |[first, rival]: Drawn| match rank(first) - rank(rival)
-            > self.margin_between(first, rival).into()
-        {
-            true => [rival, first],
-            false => [first, rival],
+        let compare = |[first, rival]: Drawn| {
+            let margin = self.margin_between(first, rival).into();
+            match rank(first) - rank(rival) > margin {
+                true => [rival, first],
+                false => [first, rival],
+            }
         };
         let drawn = compare([first, rival]);
         if self.cost(drawn[0]) <= turns.costly {
