@@ -246,6 +246,8 @@ pub struct Control {
     forward_timer: Timer,
     /// The latest `give_up_at` of the proposals that were answered in turn since that timer fired.
     answered_up_to: Option<Time>,
+    /// The last entry that the leader has reported for a command of the host's machines.
+    last_awaited: LogIndex,
     /// The other proposals that this leader has appended and not yet applied, each with the node
     /// that waits for its answer.
     forwarded: BTreeMap<Key, (NodeId, Arc<Envelope>)>,
@@ -268,6 +270,7 @@ impl Control {
             give_up_timer: Timer::default(),
             forward_timer: Timer::default(),
             answered_up_to: None,
+            last_awaited: LogIndex(0),
             forwarded: BTreeMap::new(),
             stats: Stats::default(),
         }
@@ -372,6 +375,12 @@ impl Control {
             || self.forwarded.contains_key(&(client, request, epoch))
     }
 
+    /// Whether a caller on this node still needs an entry, to get the reply of the host's machine.
+    pub(crate) fn awaits_machine_reply(&self) -> bool {
+        let is_for_machine = |it: &Proposal| matches!(it.envelope.command, Command::Machine(_));
+        self.last_awaited > self.state.applied() || self.pending.iter().any(is_for_machine)
+    }
+
     /// Counters so far.
     #[must_use]
     pub fn stats(&self) -> Stats {
@@ -390,7 +399,7 @@ impl Control {
                 self.stats.commands_unanswered += 1;
                 self.end(key, ProposalResult::Unknown, out);
             }
-            if let Some(next) = self.pending.iter_mut().map(|it| it.give_up_at).min() {
+            if let Some(next) = self.pending.iter().map(|it| it.give_up_at).min() {
                 self.give_up_timer.set(next);
             }
         }
@@ -441,7 +450,7 @@ impl Control {
     /// Ignores an internal proposal that is pending already, or has timed out and waits for its
     /// commit. `proposals_max` does not count here: many callers must not delay placement.
     fn on_internal_proposal(&mut self, now: Time, command: Command, out: &mut Vec<Output>) {
-        let internal = self.pending.iter_mut().filter(|it| it.ticket.is_none());
+        let internal = self.pending.iter().filter(|it| it.ticket.is_none());
         let timed_out = self.forwarded.values().filter(|(by, _)| *by == self.me);
         let is_repeated = (internal.map(|it| &it.envelope))
             .chain(timed_out.map(|(_, envelope)| envelope))
@@ -745,6 +754,7 @@ impl Control {
             }) => Some(*index).filter(|it| *it > self.state.applied()),
             ProposalResult::Applied(_) | ProposalResult::Unknown | ProposalResult::Busy => None,
         };
+        self.last_awaited = self.last_awaited.max(awaited.unwrap_or_default());
         let is_of_pool = self.client_ids.give_back(proposal.envelope.client, awaited);
         // For an id of the pool, `Superseded` means that the outcome was evicted: it is unknown.
         if let ProposalResult::Applied(applied) = result

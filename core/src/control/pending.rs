@@ -92,6 +92,11 @@ impl Pending {
     }
 
     /// All proposals, in no particular order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Proposal> {
+        self.slots.iter().flatten().chain(self.others.values())
+    }
+
+    /// The same, to change them.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Proposal> {
         let in_slots = self.slots.iter_mut().flatten();
         in_slots.chain(self.others.values_mut())
@@ -99,8 +104,7 @@ impl Pending {
 
     /// The keys of the selected proposals, in ascending order.
     pub(super) fn keys(&self, is_selected: impl Fn(&Proposal) -> bool) -> Vec<Key> {
-        let all = self.slots.iter().flatten().chain(self.others.values());
-        let selected = all.filter(|it| is_selected(it));
+        let selected = self.iter().filter(|it| is_selected(it));
         let mut keys: Vec<Key> = selected.map(|it| it.envelope.key()).collect();
         keys.sort_unstable();
         keys

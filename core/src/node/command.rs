@@ -278,8 +278,8 @@ pub enum Refusal {
         /// Why the read is not confirmed.
         why: Unconfirmed,
     },
-    /// The node has left, so its log and its members may never be current. The command has no
-    /// effect.
+    /// The node leaves or has left, so its log and its members may never be current. The command
+    /// has no effect.
     #[error("this node has left the cluster: use another node, or call `join_cluster`")]
     Left,
     /// A command of the same kind is still pending.

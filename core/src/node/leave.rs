@@ -3,7 +3,8 @@
 //! Example: n1 to n5 vote, n6 is a learner, and the host of n1 calls `leave`. If n1 leads, it
 //! transfers leadership; if it follows, it tells its leader in the answer to the next heartbeat.
 //! The leader replaces n1 with n6 by a log entry. n1 learns that this entry is committed and who
-//! leads now, and tells the members that it has left.
+//! leads now. It finishes the commands and reads that need its log, and tells the members that it
+//! has left.
 //!
 //! * I1. A node has left only when the committed voters do not include it, so it never leads again.
 //!   The exception is the last voter, when no other member stays. A restart empties the list of
@@ -11,6 +12,8 @@
 //! * I2. Until then it is a member like any other and votes. After `membership.leave_timeout` it
 //!   stays one, and its host gets the reason.
 //! * I3. A node does not begin to leave while the other voters have a majority only through it.
+//! * I4. Once its vote is gone, it refuses commands and reads that need its log. It waits for
+//!   earlier ones until `leave_timeout`, because the leader sends no entries after the leave.
 
 use alloc::vec::Vec;
 
@@ -29,8 +32,18 @@ pub(super) struct Leave {
     since: Time,
     /// The node had a vote when it began to leave.
     had_vote: bool,
-    /// The leave is being announced.
-    is_announced: bool,
+    stage: Stage,
+}
+
+/// The stages of a leave, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Stage {
+    /// The node hands over its vote.
+    HandingOver,
+    /// It waits for the commands and reads that need its log (I4).
+    Finishing,
+    /// It tells the members.
+    Announced,
 }
 
 impl Node {
@@ -43,22 +56,26 @@ impl Node {
             ticket,
             since: self.now,
             had_vote: self.has_vote(),
-            is_announced: false,
+            stage: Stage::HandingOver,
         });
         self.set_leaving(true);
     }
 
-    /// The host wants to join: the node stops leaving, unless it is still handing over its vote.
+    /// The host wants to join: the node stops leaving, unless its leave is not announced yet.
     pub(super) fn cancel_leave(&mut self) {
-        if self.leaving.is_none_or(|leave| leave.is_announced) {
+        if self.leaving.is_none_or(|it| it.stage == Stage::Announced) {
             self.set_leaving(false);
         }
     }
 
-    /// Whether a command's answer depends on this node's members or log, which stop following the
-    /// cluster with a leave. Only the log of the last voter stays current. The leader answers other
-    /// proposals, such as the release of a role.
-    pub(super) fn needs_membership(&self, command: &Command) -> bool {
+    /// Whether a leave rules out a command. Its answer would depend on this node's members or log,
+    /// which stop following the cluster. Only the log of the last voter stays current. The leader
+    /// answers other proposals, such as the release of a role.
+    pub(super) fn is_refused_by_leave(&self, command: &Command) -> bool {
+        let is_finishing = self.leaving.is_some_and(|it| it.stage == Stage::Finishing);
+        if !is_finishing && !self.membership.has_left() {
+            return false;
+        }
         let needs_log = matches!(
             command,
             Command::ReadLatest { .. }
@@ -73,7 +90,7 @@ impl Node {
 
     /// The next time at which a pending leave can continue, or times out.
     pub(super) fn leave_deadline(&self) -> Option<Deadline> {
-        let leave = self.leaving.filter(|leave| !leave.is_announced)?;
+        let leave = self.leaving.filter(|it| it.stage < Stage::Announced)?;
         let (known, end) = self.leave_times(leave);
         let (at, why) = (if self.now < known { known } else { end }, Wake::Membership);
         Some(Deadline { at, why })
@@ -89,7 +106,7 @@ impl Node {
 
     /// After each step: announces the leave once the vote is handed over, or fails it on timeout.
     pub(super) fn poll_leave(&mut self) {
-        let Some(mut leave) = self.leaving.filter(|leave| !leave.is_announced) else {
+        let Some(mut leave) = self.leaving.filter(|it| it.stage < Stage::Announced) else {
             return;
         };
         let (known, end) = self.leave_times(leave);
@@ -98,7 +115,13 @@ impl Node {
         let has_new_leader = leave.had_vote && self.raft.soft_state().leader.is_some();
         let is_free = !self.has_vote() && (has_new_leader || known <= self.now);
         if is_free || is_last || mutant!(LeavesWithVote) {
-            leave.is_announced = true;
+            let awaits_log = !self.reading.is_empty() || self.control.awaits_machine_reply();
+            if awaits_log && !is_last && self.now < end {
+                leave.stage = Stage::Finishing;
+                self.leaving = Some(leave);
+                return;
+            }
+            leave.stage = Stage::Announced;
             self.leaving = Some(leave);
             self.dispatch(Work::Gossip(gossip::Input::Leaving));
             self.dispatch(Work::Membership(membership::Input::Leave));

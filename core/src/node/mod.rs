@@ -643,9 +643,7 @@ impl Node {
     fn on_command(&mut self, ticket: Ticket, command: Command) {
         let now = self.now;
         let answer = match command {
-            _ if self.membership.has_left() && self.needs_membership(&command) => {
-                Err(Refusal::Left)
-            }
+            _ if self.is_refused_by_leave(&command) => Err(Refusal::Left),
             Command::Join { seeds } if self.joining.is_none() => {
                 self.joining = Some(ticket);
                 self.seeds.clone_from(&seeds);

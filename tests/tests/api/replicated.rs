@@ -2411,6 +2411,45 @@ async fn node_that_has_left_refuses_commands_and_reads_until_it_joins_again() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn leave_finishes_the_commands_under_way_and_refuses_later_ones() {
+    for leads in [true, false] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let cluster = TestCluster::new(directory.path()).with_stable_leader();
+        let (runtime, one) = (TokioRuntime::default(), node(&cluster, 1, &[]).await);
+        let seed = [one.0.local_addr().expect("it listens")];
+        let (two, three) = tokio::join!(node(&cluster, 2, &seed), node(&cluster, 3, &seed));
+        let first_leader = leader::<TokioRuntime>(&one.0).await;
+        let mut all = [one, two, three];
+        all.sort_by_key(|(manager, _)| (manager.me().node == first_leader) != leads);
+        let [(leaver, catalog), (_, other), _] = &all;
+        let mut callers = tokio::task::JoinSet::new();
+        for caller in 0..8 {
+            let catalog = catalog.clone();
+            callers.spawn(async move {
+                let mut done = 0;
+                loop {
+                    match catalog.apply(create(format!("{caller} {done}"))).await {
+                        Ok(_) => done += 1,
+                        Err(error) => return (done, error),
+                    }
+                }
+            });
+        }
+        apply(catalog, create("first"))
+            .await
+            .expect("a quorum")
+            .expect("new");
+        assert_eq!(leaver.leave().await, Ok(()));
+        let mut tables = 1;
+        for (done, error) in with_timeout(&runtime, "the callers", callers.join_all()).await {
+            assert_eq!(error, Error::Refused(Refusal::Left));
+            tables += done;
+        }
+        assert_eq!(latest(other).await.tables.len(), tables);
+    }
+}
+
 #[tokio::test]
 async fn calls_without_a_timeout_end_on_a_removed_node() {
     let directory = tempfile::tempdir().expect("a directory");
