@@ -184,19 +184,17 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Reads a register linearizably: the value includes every write acknowledged on any node
-    /// before this call. Returns `None` if the register was never written. Works on any node that
-    /// knows the leader and is connected to it. On the leader it costs one round trip to a
-    /// majority. Another node adds a round trip to the leader, and waits until it has applied what
-    /// the leader had committed. Dropping the future changes nothing.
+    /// before this call. Returns `None` if the register was never written. On the leader it costs
+    /// one round trip to a majority. Another node adds a round trip to the leader, and waits until
+    /// it has applied what the leader had committed. Dropping the future changes nothing.
     ///
     /// # Errors
-    /// [`Error::Refused`] with `Refusal::NotConfirmed` when no leader is known, the leader changed,
-    /// the connection to it broke, the read timed out, or too many reads are waiting. A follower
-    /// that has just started returns the same error until it has applied the cluster's feature
-    /// level. It is safe to retry.
+    /// [`Error::Refused`] with `Refusal::NotConfirmed` when no leader has confirmed the read for
+    /// 5 s. It is safe to retry.
     pub async fn read_latest(&self, key: &str) -> Result<Option<Register>, Error> {
-        let key = key.to_owned();
-        let Answer::Register(register) = self.ask(Command::ReadLatest { key }).await? else {
+        let attempt = || self.ask(Command::ReadLatest { key: key.into() });
+        let answer = self.context()?.until_confirmed(None, attempt).await?;
+        let Answer::Register(register) = answer else {
             return Err(Error::WrongAnswer);
         };
         Ok(register)

@@ -19,6 +19,7 @@ use quorate_core::time::Time;
 use quorate_core::transport::{Config, Hello, VersionRange};
 
 use crate::access::Access;
+use crate::error::Error;
 use crate::event::{ClusterEvent, EventBus};
 use crate::health::Checks;
 use crate::holder::{Holder, Name};
@@ -43,6 +44,10 @@ use crate::tasks::Tasks;
 
 /// Concurrent reads of recordings. Each takes one of the threads that also write the log.
 const RECORDING_READS_MAX: usize = 16;
+/// How long a read waits for a leader to confirm it.
+const LEADERLESS_MAX: Duration = Duration::from_secs(5);
+/// The pause between two attempts to confirm a read.
+const READ_AGAIN: Duration = Duration::from_millis(20);
 
 /// The context that the tasks of one node share.
 pub(crate) struct NodeContext<S: Runtime> {
@@ -357,6 +362,23 @@ impl<S: Runtime> NodeContext<S> {
         self.services.close();
         self.published.roles_changed.notify(usize::MAX);
         self.inbox.close();
+    }
+
+    /// Repeats a linearizable read that no leader has confirmed, as during an election. It gives up
+    /// after `limit`, or by default after [`LEADERLESS_MAX`].
+    pub(crate) async fn until_confirmed<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        limit: Option<Duration>,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Error> {
+        let end = self.runtime.now() + limit.unwrap_or(LEADERLESS_MAX);
+        loop {
+            match attempt().await {
+                Err(Error::Refused(Refusal::NotConfirmed { .. })) if self.runtime.now() < end => {}
+                read => return read,
+            }
+            self.runtime.sleep(READ_AGAIN).await;
+        }
     }
 
     /// Waits until the view shows the effect of the entry `index`, or the node stops or leaves. A

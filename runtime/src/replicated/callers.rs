@@ -16,16 +16,12 @@ use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
 use crate::yielding::yield_now;
 
-/// How long a read waits for a leader to confirm it.
-const LEADERLESS_MAX: Duration = Duration::from_secs(5);
-/// The pause between two attempts to confirm a read.
-const READ_AGAIN: Duration = Duration::from_millis(20);
 /// While a state is fetched or hangs, its queue keeps the reads of callers that have given up.
 const QUEUED_READS_MAX: usize = 1 << 17;
 
 impl Slot {
     /// Waits until the state includes every command acknowledged before this call. Without a
-    /// leader, it retries for `leaderless`, or by default for [`LEADERLESS_MAX`].
+    /// leader, it retries as [`NodeContext::until_confirmed`] does.
     pub(super) async fn confirm_read<S: Runtime>(
         self: &Arc<Self>,
         context: &Arc<NodeContext<S>>,
@@ -35,19 +31,14 @@ impl Slot {
             yield_now::<S>().await;
             return Err(Refusal::Busy.into());
         }
-        let end = context.runtime.now() + leaderless.unwrap_or(LEADERLESS_MAX);
-        loop {
+        let attempt = || async {
             let (waiter, confirmed) = oneshot::channel();
             if self.add_read(waiter) {
                 self.announce(context);
             }
-            let confirmed = confirmed.await.unwrap_or(Err(Error::Stopped));
-            let is_early = matches!(confirmed, Err(Error::Refused(Refusal::NotConfirmed { .. })));
-            if !is_early || context.runtime.now() >= end {
-                return confirmed;
-            }
-            context.runtime.sleep(READ_AGAIN).await;
-        }
+            confirmed.await.unwrap_or(Err(Error::Stopped))
+        };
+        context.until_confirmed(leaderless, attempt).await
     }
 
     /// Notifies the driver that callers are waiting.

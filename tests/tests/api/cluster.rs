@@ -12,8 +12,7 @@ use quorate_tokio::control::{Command, Effect, Refused};
 use quorate_tokio::id::{ClientId, Epoch, RequestId, RoleName};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
-    ClusterEvent, ClusterNetworkManager, Error, MessagePriority, NodeId, Placement, Refusal,
-    Request,
+    ClusterEvent, ClusterNetworkManager, Error, MessagePriority, NodeId, Placement, Request,
 };
 
 type Tokio = quorate_runtime::ClusterNetworkManager<TokioRuntime>;
@@ -141,6 +140,27 @@ async fn one_of_three_concurrent_compare_and_sets_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn linearizable_read_of_a_register_outlasts_leadership_transfers() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let all = three(&cluster).await;
+    let reads = async |manager: &Tokio| loop {
+        assert_eq!(manager.read_latest("unwritten").await, Ok(None));
+    };
+    let transfers = async {
+        let mut done = 0;
+        while done < 5 {
+            let leader = usize::try_from(leader(&all[0]).await.0).expect("a small number");
+            done += u32::from(all[leader - 1].transfer_leadership(None).await.is_ok());
+        }
+    };
+    tokio::select! {
+        _ = async { tokio::join!(reads(&all[0]), reads(&all[1]), reads(&all[2])) } => {}
+        () = with_timeout(&runtime, "the transfers", transfers) => {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_agree_and_survive_the_loss_of_one() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three(&TestCluster::new(directory.path())).await;
@@ -152,15 +172,7 @@ async fn three_nodes_agree_and_survive_the_loss_of_one() {
     with_timeout(&TokioRuntime::default(), "quorum", quorum).await;
     write(&all[1], "city", "Utrecht").await;
     for manager in &all {
-        let latest = async {
-            loop {
-                match manager.read_latest("city").await {
-                    Err(Error::Refused(Refusal::NotConfirmed { .. })) => leader(manager).await,
-                    latest => return latest,
-                };
-            }
-        };
-        let latest = with_timeout(&TokioRuntime::default(), "read", latest).await;
+        let latest = manager.read_latest("city").await;
         let register = latest.expect("confirmed").expect("written");
         assert_eq!(&*register.value, b"Utrecht");
         assert_eq!(read(manager, "city").await, b"Utrecht");
