@@ -136,6 +136,20 @@ pub enum Notice {
 }
 
 impl Notice {
+    /// The latest boot of a node that will answer no request, because it has died or is removed.
+    /// The driver passes it to [`Traffic::on_dead`](crate::transport::Traffic::on_dead).
+    #[must_use]
+    pub fn lost_peer(&self) -> Option<Peer> {
+        if let Notice::Member(MemberEvent::Died { peer, .. }) = *self {
+            Some(peer)
+        } else if let Notice::Removed { node, .. } = *self {
+            let boot = u64::MAX;
+            Some(Peer { node, boot })
+        } else {
+            None
+        }
+    }
+
     /// A short stable name, for log lines and counters.
     #[must_use]
     pub fn name(&self) -> &'static str {

@@ -20,7 +20,6 @@ use futures_lite::future::{or, yield_now};
 use quorate_core::control::{self, Refused};
 use quorate_core::durable::segments::Writer;
 use quorate_core::id::{LinkId, Lsn, NodeId, Peer, Term, Ticket};
-use quorate_core::membership::MemberEvent;
 use quorate_core::node::{Action, Answer, Arrival, Command, Event, Node, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::placement;
@@ -577,7 +576,7 @@ impl<S: Runtime> Driver<S> {
         self.log
             .write(context.runtime.now(), context.name.node, notice);
         context.services.note(notice);
-        if let Notice::Member(MemberEvent::Died { peer: dead, .. }) = notice
+        if let Some(dead) = notice.lost_peer()
             && let Some(peer) = context.directory.get(dead.node)
         {
             peer.on_dead(dead.boot);

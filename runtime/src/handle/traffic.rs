@@ -222,7 +222,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// `timeout` or 5 s), [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`],
     /// [`Error::TooLarge`] (longer than a quarter of `transport.credit_bytes`). It may have been
     /// executed after [`Error::Timeout`], [`Error::Unanswered`], and [`Error::Disconnected`], which
-    /// occurs when `target` is declared dead while the request waits.
+    /// occurs when `target` is declared dead or removed while the request waits.
     pub async fn request(
         &self,
         target: NodeId,

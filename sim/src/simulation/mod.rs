@@ -55,7 +55,7 @@ use std::time::{Duration, Instant};
 
 use quorate_core::control;
 use quorate_core::id::{LinkId, NodeId, RoleName, Ticket};
-use quorate_core::membership::{MemberEvent, Notice::JoinRejected, Reason};
+use quorate_core::membership::{Notice::JoinRejected, Reason};
 use quorate_core::node::{Action, Command, Event, ValidConfig, View};
 use quorate_core::notice::Notice;
 use quorate_core::seed::{Random, Seed, Stream};
@@ -641,7 +641,7 @@ impl Simulation {
                     return true;
                 }
                 self.note_services(index, notice);
-                if let Notice::Member(MemberEvent::Died { peer, .. }) = *notice {
+                if let Some(peer) = notice.lost_peer() {
                     self.on_peer_dead(index, peer);
                 }
                 if let Notice::Membership(JoinRejected { reason, .. }) = notice

@@ -116,7 +116,7 @@ impl Simulation {
         Some(())
     }
 
-    /// Fails the requests to a boot that the host's node has declared dead.
+    /// Fails the requests to a boot that the host's node has declared dead, or removed.
     pub(super) fn on_peer_dead(&mut self, host: usize, dead: Peer) -> Option<()> {
         let peer = self.index_of(dead.node)?;
         let traffic = self.hosts[host].process.as_mut()?.sessions.get_mut(peer)?;

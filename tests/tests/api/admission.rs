@@ -497,6 +497,28 @@ async fn node_that_removes_itself_does_not_wait_for_the_entry() {
     removed.expect("a quorum decides");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn request_ends_when_its_target_is_removed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    // The session does not end by itself before the test does.
+    let builder = cluster.node::<TokioRuntime>(1, 1);
+    let builder = builder.configure(|config| config.transport.retry_interval = 2 * TIMEOUT);
+    let first = builder.build().await.expect("a node");
+    first.start().await.expect("it starts");
+    let seed = first.local_addr().expect("it listens");
+    let (second, target) = (joined::<TokioRuntime>(&cluster, 2, seed).await, NodeId(2));
+    let request = first.request(target, b"slow", MessagePriority::Normal, 2 * TIMEOUT);
+    let removal = async {
+        let unanswered = second.messages().next().await;
+        first.remove_node(target).await.expect("a quorum decides");
+        unanswered
+    };
+    let both = async { tokio::join!(request, removal) };
+    let (answer, _unanswered) = with_timeout(&runtime, "the request", both).await;
+    assert_eq!(answer, Err(Error::Disconnected { target }));
+}
+
 #[tokio::test]
 async fn add_node_waits_for_an_earlier_call_for_that_node() {
     let directory = tempfile::tempdir().expect("a directory");
