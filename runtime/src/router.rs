@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use event_listener::Event;
 use quorate_core::balance::{
     Affinity, Choice, Distance, HotSpot, HotSpots, InFlight, NoTarget, Pick, Report, Request,
     Routes, Snapshot, Tried, Viewpoint,
@@ -147,6 +148,8 @@ pub(crate) struct Router {
     clock: Clock,
     /// How many tables were published.
     published: AtomicU64,
+    /// Notified of each new table, so at least every [`REFRESH`].
+    pub(crate) replaced: Event,
     table: Mutex<Table>,
     stripes: [Stripe; STRIPES],
     stripes_taken: AtomicUsize,
@@ -203,7 +206,7 @@ metrics! {
     pub struct RoutingMetrics {
         /// Requests for which a node was chosen.
         queries_routed: Counter in Balance,
-        /// Requests that no node could serve.
+        /// Requests that no node could serve at once.
         routing_failures: Counter in Balance,
         /// Times that a table or a key became hot.
         hotspots_detected: Counter in Balance,
@@ -263,6 +266,7 @@ impl Router {
             id: ROUTERS.fetch_add(1, Ordering::Relaxed),
             clock,
             published: AtomicU64::new(0),
+            replaced: Event::new(),
             table: Mutex::new(Table {
                 routes,
                 strategy: None,
@@ -297,6 +301,7 @@ impl Router {
         let next = (table.routes).next(snapshot, table.strategy, (self.clock)(), host);
         table.routes = Arc::new(next);
         self.published.fetch_add(1, Ordering::Release);
+        self.replaced.notify(usize::MAX);
     }
 
     /// Reweights the nodes' turns by their recent latency, at most once a second.

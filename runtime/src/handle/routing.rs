@@ -10,6 +10,8 @@ use quorate_core::fixed::Permille;
 use quorate_core::id::{Epoch, NodeId, RoleName};
 use quorate_core::node::{Answer, Command};
 use quorate_core::payload::Payload;
+use quorate_core::quorum::Shortfall;
+use quorate_core::time::Time;
 use quorate_core::transport::Priority;
 
 use super::ClusterNetworkManager;
@@ -124,8 +126,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// or had no room, this tries another node, up to three attempts in all while the retry budget
     /// lasts. It never resends a request that may have been executed.
     ///
-    /// A request to a role's holder ends with [`Error::Disconnected`] when the role has moved and
-    /// that node is then silent for twice `raft.election_timeout_max`.
+    /// While its role has no live holder, as during a failover, a request waits for one until its
+    /// timeout. It does not wait if a majority of the voters is missing. It ends with
+    /// [`Error::Disconnected`] when the role moves after it was sent, and the former holder is then
+    /// silent for twice `raft.election_timeout_max`.
     ///
     /// If this future is dropped, the request may still be executed, but no longer counts as in
     /// flight.
@@ -143,7 +147,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let mut tried: Tried = None;
         router.allow_retries();
         for left in (0..TRIES).rev() {
-            let target = match self.pick_excluding(request, tried) {
+            let mut picked = self.pick_excluding(request, tried);
+            if let Err(Error::NoTarget(NoTarget::NoHolder { .. })) = picked
+                && self.wait_for_holder(request, None, until).await?
+            {
+                picked = self.pick_excluding(request, tried);
+            }
+            let target = match picked {
                 Err(error) => return Err(self.or_no_quorum(error).await),
                 Ok(target) => target,
             };
@@ -192,12 +202,52 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 error,
                 Error::PeerBusy { .. } | Error::Backlog { .. } | Error::Unreachable { .. }
             );
-            if !is_undone || left == 0 || self.now() >= until || !router.may_retry() {
+            if !is_undone || left == 0 || self.now() >= until {
+                return Err(error);
+            }
+            if epoch.is_some() && matches!(error, Error::Unreachable { .. }) {
+                // No other node may serve it yet. The pause limits these retries, not the budget.
+                let end = until.min(self.now() + context.election_timeout);
+                self.wait_for_holder(request, epoch, end).await?;
+                if self.now() >= until {
+                    return Err(error);
+                }
+            } else if !router.may_retry() {
                 return Err(error);
             }
             tried = Some([node, tried.map_or(node, |[last, _]| last)]);
         }
         Err(Error::NoTarget(NoTarget::NoNode))
+    }
+
+    /// Waits until the role that `request` needs has a live holder, under another epoch than
+    /// `failed`. Returns false at `end`, or if too few voters are alive to choose a holder.
+    async fn wait_for_holder(
+        &self,
+        request: &Request,
+        failed: Option<Epoch>,
+        end: Time,
+    ) -> Result<bool, Error> {
+        let context = self.context()?;
+        let lacks_voters = |it: &Shortfall| matches!(it, Shortfall::Voters { .. });
+        let held = context.tasks.until_stopped(async {
+            loop {
+                let replaced = context.router.replaced.listen();
+                match context.router.preview(request) {
+                    Err(NoTarget::NoHolder { .. }) => {}
+                    Ok((_, epoch)) if epoch.is_some() && epoch == failed => {}
+                    Ok(_) | Err(_) => return true,
+                }
+                let view = context.published.view().filter(|it| !it.quorum.has_leader);
+                if view.is_some_and(|it| it.quorum.shortfalls.iter().any(lacks_voters)) {
+                    return false;
+                }
+                replaced.await;
+            }
+        });
+        let held = context.runtime.within(end.since(self.now()), held).await;
+        held.unwrap_or(Some(false))
+            .ok_or_else(|| self.stop_reason())
     }
 
     /// Turns `NoHolder` into `NoQuorum` if there is no quorum, since no role can be granted then.

@@ -242,6 +242,10 @@ async fn write_has_no_target_before_the_first_grant_of_a_configured_role() {
     let no_holder = Error::NoTarget(NoTarget::NoHolder { role: primary() });
     assert_eq!(node.route(&Request::write("orders")), Err(no_holder));
     assert_eq!(node.route(&Request::read("orders")), Ok(NodeId(1)));
+    let mut write = Request::write("orders");
+    write.timeout = Duration::MAX;
+    let no_quorum = Error::NoQuorum { role: primary() };
+    assert_eq!(ask(&node, &write).await, Err(no_quorum));
     node.shutdown().await;
 }
 
@@ -259,6 +263,55 @@ async fn write_has_no_target_before_the_first_grant_of_a_created_role() {
     role.create(Placement::Voter).await.expect("created");
     assert_eq!(node.route(&Request::write("orders")), no_holder);
     node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failover_fails_only_the_requests_that_may_have_reached_the_old_holder() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let all = three::<TokioRuntime>(&test_cluster, [("a", "eu"); 3]).await;
+    all.iter().for_each(|it| answer(it, Duration::ZERO));
+    let (old, _) = held(&all[0]).await;
+    let at = usize::try_from(old.0).expect("a small number") - 1;
+    let mut callers = tokio::task::JoinSet::new();
+    for _ in 0..64 {
+        let (caller, request) = (all[(at + 1) % 3].clone(), Request::to_role(primary()));
+        callers.spawn(async move {
+            loop {
+                match ask(&caller, &request).await {
+                    Ok(node) if node != old.0 => return,
+                    Ok(_) => {}
+                    Err(error) => assert!(error.may_have_happened(), "{error}"),
+                }
+            }
+        });
+    }
+    all[at].shutdown().await;
+    callers.join_all().await;
+}
+
+#[tokio::test]
+async fn request_waits_for_a_holder_until_its_timeout_or_the_shutdown() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    leader(&node).await;
+    answer(&node, Duration::ZERO);
+    let to = |role, timeout| Request {
+        timeout,
+        ..Request::to_role(role)
+    };
+    let brief = ask(&node, &to(primary(), Duration::from_millis(10))).await;
+    let no_holder = Error::NoTarget(NoTarget::NoHolder { role: primary() });
+    assert_eq!(brief, Err(no_holder));
+
+    let (request, role) = (to(primary(), Duration::MAX), node.role(primary()));
+    let both = tokio::join!(ask(&node, &request), role.create(Placement::Leader));
+    assert_eq!(both, (Ok(1), Ok(())));
+
+    let request = to(RoleName::new("nobody").expect("a name"), Duration::MAX);
+    let (stopped, ()) = tokio::join!(ask(&node, &request), node.shutdown());
+    assert_eq!(stopped, Err(Error::Stopped));
 }
 
 #[tokio::test]
