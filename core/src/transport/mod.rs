@@ -34,7 +34,7 @@
 //! | [`Traffic::tick`] | the senders of a class | the class stays full |
 //! | [`Traffic::tick`] | a request | its deadline passes |
 //! | [`Traffic::tick`] | a message | a connected peer never confirms it |
-//! | [`Traffic::on_dead`] | the requests already sent | the peer is declared dead, or removed |
+//! | [`Traffic::on_dead`] | all requests | the peer is declared dead, or removed |
 //! | `supervise` | a peer | a non-member stays disconnected |
 //! | `supervise`, at [`Stall::Reconnect`] | a connection | two attempts get no acknowledgement |
 //! | [`Link::tick`] | a connection | nothing arrives within `idle_timeout` |

@@ -471,22 +471,15 @@ impl<W> Traffic<W> {
     }
 
     /// A boot of the peer is declared dead. Unless the session is with a later boot, the requests
-    /// already sent end now, so that their callers can ask another node. The peer may in fact be
-    /// alive, so the session continues. Unsent requests wait until it resumes or ends; if it ends,
-    /// they have certainly not arrived.
+    /// end now, so that their callers can ask another node. The peer may in fact be alive, so the
+    /// session continues, and even a request that has not left yet may still arrive.
     pub fn on_dead(&mut self, boot: u64, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         if boot < self.boot {
             return;
         }
-        let sent = self.session.sent();
-        for (id, request) in mem::take(&mut self.waiters.requests) {
-            let (priority, number) = request.sent;
-            if number <= sent[priority.index()] {
-                self.waiters.deadlines.remove(&(request.deadline, id));
-                sink(TrafficOutput::Ended(request.waiter, Outcome::Unknown));
-            } else {
-                self.waiters.requests.insert(id, request);
-            }
+        self.waiters.deadlines.clear();
+        for request in mem::take(&mut self.waiters.requests).into_values() {
+            sink(TrafficOutput::Ended(request.waiter, Outcome::Unknown));
         }
     }
 

@@ -404,8 +404,7 @@ impl Peer {
         stall
     }
 
-    /// A boot of the peer is declared dead. Fails the requests already sent, unless a later boot
-    /// has them.
+    /// A boot of the peer is declared dead. Fails the requests, unless a later boot has them.
     pub(crate) fn on_dead(&self, boot: u64) {
         let state = &mut *self.lock();
         let sink = &mut settle(&mut state.reassembly, &mut state.has_room);

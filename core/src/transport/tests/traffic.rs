@@ -356,17 +356,17 @@ fn aborted_stream_is_not_reported_as_delivered() {
 }
 
 #[test]
-fn death_of_the_peer_ends_sent_requests_but_not_the_session() {
+fn death_of_the_peer_ends_all_requests_but_not_the_session() {
     let mut a = Host::new();
     a.request(1, NOW + ms(500));
     a.exchange();
     a.send(2);
     a.request(3, NOW + ms(600));
     a.traffic.on_dead(1, &mut note(&mut a.ended));
-    assert_eq!(a.ended, [(1, "unknown")]);
+    assert_eq!(a.ended, [(1, "unknown"), (3, "unknown")]);
     assert_eq!(a.exchange().len(), 2, "the others arrive after all");
     a.tick(600);
-    assert_eq!(a.ended[1..], [(2, "delivered"), (3, "late")]);
+    assert_eq!(a.ended[2..], [(2, "delivered")]);
 }
 
 #[test]
