@@ -162,8 +162,8 @@ pub struct RestartPlan {
     pub schedule: RestartSchedule,
     /// The boot that restarts now.
     pub current: Option<Peer>,
-    /// The nodes whose turn has begun, in that order.
-    pub turns: Vec<NodeId>,
+    /// The boots whose turn has begun, in that order.
+    pub turns: Vec<Peer>,
     /// How many have restarted and are healthy again.
     pub done: u32,
     /// How it ended, if it did.
@@ -329,7 +329,7 @@ impl PlacementState {
                 plan.schedule.nodes.remove(place);
                 plan.done = plan.done.saturating_add(u32::from(plan.current.is_some()));
                 plan.current = Some(*peer);
-                plan.turns.push(peer.node);
+                plan.turns.push(*peer);
             }
             PlacementCommand::EndRestart { plan, end } => {
                 let plan = self.plan(*plan)?;

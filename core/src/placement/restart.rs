@@ -83,7 +83,7 @@ impl Restarts {
                     self.relapsed.get_or_insert(now);
                 }
                 since = self.relapsed.unwrap_or(since);
-                let needed = needed_for_quorum(old, cluster);
+                let needed = needed_for_quorum(old, plan, cluster);
                 // A node that has only left may start again. A removed one is rejected.
                 if needed.is_some() || cluster.state.removed().contains_key(&old.node) {
                     timeout = Duration::ZERO;
@@ -113,7 +113,7 @@ fn healthy_successor(old: Peer, cluster: &Cluster<'_>) -> Option<Peer> {
 
 /// The node to restart next, or why there is none: all are done, or I1 or I4 forbids it.
 fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
-    let mut restarted = (plan.turns.iter()).filter_map(|node| cluster.membership.member(*node));
+    let mut restarted = (plan.turns.iter()).filter_map(|old| cluster.membership.member(old.node));
     let is_silent = |it: &Member| {
         matches!(it.state, State::Suspect | State::Dead) && it.node != cluster.me.node
     };
@@ -145,11 +145,12 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
 
 /// Why the boot whose turn it is must not stop after all: other voters have failed while it hands
 /// over its work (I3).
-fn needed_for_quorum(peer: Peer, cluster: &Cluster<'_>) -> Option<RestartEnd> {
+fn needed_for_quorum(peer: Peer, plan: &RestartPlan, cluster: &Cluster<'_>) -> Option<RestartEnd> {
     let (node, members) = (peer.node, cluster.membership);
     let works = |it: Member| it.state.is_live() && !is_stalled(cluster, it.peer());
-    // A new leader may not know a voter yet.
-    let may_work = |other| members.member(other).is_none_or(works);
+    // A new leader may not know a voter yet, or only the boot that an earlier turn has replaced.
+    let is_current = |it: &Member| !plan.turns.contains(&it.peer());
+    let may_work = |other| members.member(other).filter(is_current).is_none_or(works);
     let (is_needed, too_few) = count_without(node, 0, cluster, may_work);
     (is_needed && cluster.is_live(peer)).then_some(too_few)
 }

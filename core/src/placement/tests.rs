@@ -2167,6 +2167,23 @@ mod restarts {
     }
 
     #[test]
+    fn new_leader_that_knows_only_the_stopped_boot_of_a_restarted_voter_does_not_stop_the_plan() {
+        let mut cluster = Cluster::new(&[1, 2, 3]);
+        // The previous leader has seen n2 come back.
+        for peer in [peer(2, 1), peer(3, 1)] {
+            let plan = LogIndex(1);
+            let turn = Command::Placement(PlacementCommand::RestartNode { plan, peer });
+            cluster.index += 1;
+            cluster.fixture.owners.apply(cluster.index, turn);
+        }
+        (cluster.fixture).set_member(peer(2, 1), MemberState::Dead, |_| {});
+        assert_eq!(cluster.at(1), Ok(Some(3)));
+        (cluster.fixture).set_member(peer(2, 2), MemberState::Dead, |_| {});
+        let end = cluster.at(2);
+        assert!(matches!(end, Err(RestartEnd::TooFewVoters { .. })));
+    }
+
+    #[test]
     fn restart_stops_when_the_disk_of_another_voter_stalls_during_a_turn() {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         assert_eq!(cluster.at(1), Ok(Some(2)));
