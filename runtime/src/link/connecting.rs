@@ -245,14 +245,32 @@ pub(crate) async fn dial_and_authenticate<S: Runtime>(
         Err(error) => {
             tracing::debug!(node = %context.name.node, %address, %error, "dial failed");
             if is_solicited {
-                let failed = DriverEvent::DialFailed {
-                    address,
-                    is_refused: error.kind() == io::ErrorKind::ConnectionRefused,
-                };
+                let failed = dial_failure(context, address, Some(error.kind())).await;
                 let _driver_gone = context.mailbox.send(failed).await;
             }
             None
         }
+    }
+}
+
+/// The event for a dial that has failed, perhaps with an `error` of its socket.
+///
+/// Linux may close the connections of a killed process before its listener. The dial in between is
+/// accepted and then reset, and only the next one shows that the process has ended.
+async fn dial_failure<S: Runtime>(
+    context: &NodeContext<S>,
+    address: SocketAddr,
+    mut error: Option<io::ErrorKind>,
+) -> DriverEvent {
+    if let Some(io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) = error {
+        let again = (context.runtime).within(CONNECT_INTERVAL, context.runtime.connect(address));
+        let again = Box::pin(context.tasks.until_stopped(again)).await.flatten();
+        error = again.and_then(Result::err).map(|it| it.kind());
+    }
+    let is_refused = error == Some(io::ErrorKind::ConnectionRefused);
+    DriverEvent::DialFailed {
+        address,
+        is_refused,
     }
 }
 
@@ -464,11 +482,13 @@ async fn report<S: Runtime>(
 ) {
     let node = context.name.node;
     let is_lost = !matches!(end, ConnectionEnd::Local);
+    let mut socket_error = None;
     match end {
         ConnectionEnd::Local => tracing::debug!(%node, %address, "connection closed"),
         ConnectionEnd::Peer => tracing::debug!(%node, %address, "connection closed by the peer"),
         ConnectionEnd::Socket(error) => {
-            tracing::debug!(%node, %address, %error, "connection failed")
+            tracing::debug!(%node, %address, %error, "connection failed");
+            socket_error = Some(error.kind());
         }
         ConnectionEnd::Refused(reason) => context.refuse(address, reason),
     }
@@ -483,10 +503,7 @@ async fn report<S: Runtime>(
             Origin::Dialed {
                 is_solicited: true, ..
             },
-        ) => DriverEvent::DialFailed {
-            address,
-            is_refused: false,
-        },
+        ) => dial_failure(context, address, socket_error).await,
         (
             None,
             Origin::Dialed {

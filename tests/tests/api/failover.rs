@@ -1,14 +1,18 @@
-//! A cluster of three loses its leader, and then the new one is left alone.
+//! What the other nodes do when one stops.
 
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Placement, Verdict};
-use quorate_tests::cluster::{TestCluster, event, leader, with_timeout};
+use quorate_tests::cluster::{TestCluster, event, leader, members, with_timeout};
+use tokio::net::TcpListener;
 
 use super::sessions::three;
 
 const ROLE: &str = "primary";
 
-on_both_runtimes!(stopped_leader_is_replaced_and_the_last_node_is_advised_to_stop,);
+on_both_runtimes!(
+    stopped_leader_is_replaced_and_the_last_node_is_advised_to_stop,
+    dial_that_is_reset_is_followed_by_a_check_for_a_refusal,
+);
 
 /// The node's counters of failovers and of leader elections.
 fn counts<S: Runtime>(node: &ClusterNetworkManager<S>) -> (u64, u64) {
@@ -79,4 +83,28 @@ async fn stopped_leader_is_replaced_and_the_last_node_is_advised_to_stop<S: Runt
     let health = last.health_check().await.to_string();
     assert!(health.contains("to stop serving"), "{health}");
     last.shutdown().await;
+}
+
+/// The kernel does this to a dial if it closes the listener of a killed process after its
+/// connections. Only a refusal shows that the process has ended.
+async fn dial_that_is_reset_is_followed_by_a_check_for_a_refusal<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (S::default(), TestCluster::new(directory.path()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("it listens");
+    let survivor = test_cluster.started::<S>(2, 0).await;
+    let killed = test_cluster.node::<S>(1, 0).advertise(address).build();
+    let killed = killed.await.expect("a node");
+    killed.start().await.expect("it starts");
+    let seeds = Vec::from_iter(survivor.local_addr());
+    killed.join_cluster(seeds).await.expect("n2 answers");
+    members(&survivor, 2).await;
+    killed.shutdown().await;
+    let begins_handshake = || async {
+        let (dial, _) = listener.accept().await.expect("a connection");
+        // A socket with unread bytes closes with a reset.
+        dial.peek(&mut [0]).await.expect("it is open") > 0
+    };
+    assert!(with_timeout(&runtime, "the dial", begins_handshake()).await);
+    assert!(!with_timeout(&runtime, "the check", begins_handshake()).await);
 }
