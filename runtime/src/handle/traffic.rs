@@ -28,6 +28,8 @@ use crate::yielding::{yield_now, yield_on_error};
 
 /// How long a connection to a target may take to come up before a message is refused.
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a broadcast checks whether the members that it waits for are still alive.
+const BROADCAST_POLL: Duration = Duration::from_millis(100);
 /// The retry interval for a message to this node itself while the inbox is full.
 const OWN_AGAIN: Duration = Duration::from_millis(10);
 
@@ -141,8 +143,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
     /// Sends a message to the host of every other live member, suspected ones included, and returns
     /// the result for each. A host that reads nothing delays the first broadcast as long as it
-    /// delays a [`send`](Self::send); later ones fail for it at once. If the future is dropped, the
-    /// message may still reach some of them.
+    /// delays a [`send`](Self::send); later ones fail for it at once. A member that is declared
+    /// dead meanwhile gets [`Error::Disconnected`]. If the future is dropped, the message may still
+    /// reach some of them.
     ///
     /// # Errors
     /// [`Error`] when the node is not running.
@@ -181,8 +184,30 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             });
         }
         drop(outcome);
-        while let Ok((target, sent)) = outcomes.recv().await {
-            results.insert(target, sent);
+        let mut awaited = BTreeSet::from_iter(results.keys().copied());
+        while !awaited.is_empty() {
+            match context
+                .runtime
+                .within(BROADCAST_POLL, outcomes.recv())
+                .await
+            {
+                Some(Ok((target, sent))) => {
+                    awaited.remove(&target);
+                    results.insert(target, sent);
+                }
+                Some(Err(_stopped)) => break,
+                // A send would wait for the end of its session, seconds after a crash.
+                None => {
+                    let view = context.published.view();
+                    awaited.retain(|&target| {
+                        let is_live = view.iter().all(|it| it.live_member(target).is_some());
+                        if !is_live {
+                            results.insert(target, Err(Error::Disconnected { target }));
+                        }
+                        is_live
+                    });
+                }
+            }
         }
         Ok(results.into_iter().collect())
     }

@@ -659,6 +659,28 @@ async fn suspected_member_is_part_of_a_broadcast_and_of_a_rolling_restart() {
     process.shutdown_background();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn broadcast_stops_waiting_for_a_member_that_is_declared_dead() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    // The session does not time out within the test.
+    let first = test_cluster.node::<TokioRuntime>(1, 1);
+    let first = first.configure(|config| config.transport.retry_interval = 2 * TIMEOUT);
+    let first = first.build().await.expect("a node");
+    first.start().await.expect("it starts");
+    let (process, second) = pausable(&test_cluster).await;
+    let seeds = Vec::from_iter(first.local_addr());
+    second.join_cluster(seeds).await.expect("it joins");
+    members(&first, 2).await;
+    let paused = pause(&process).await;
+    let outcomes = runtime.within(TIMEOUT, first.broadcast_message("all hands"));
+    let outcomes = outcomes.await;
+    drop(paused);
+    process.shutdown_background();
+    let disconnected = Err(Error::Disconnected { target: B });
+    assert_eq!(outcomes, Some(Ok(vec![(B, disconnected)])));
+}
+
 #[tokio::test]
 async fn broadcast_to_a_silent_member_leaves_no_task_and_keeps_no_dropped_node_running() {
     let directory = tempfile::tempdir().expect("a directory");
