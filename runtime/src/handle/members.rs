@@ -188,8 +188,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// timeout.
     ///
     /// It waits for up to one more timeout until its host has finished the transactions that it has
-    /// prepared or is preparing. Commands and reads of its replicated states that are under way
-    /// when it has given up its vote still get their answers.
+    /// prepared or is preparing. Once its vote is gone, it waits for the commands that it has
+    /// proposed to its replicated states. Others fail with `Refusal::Left`, and have no effect.
     ///
     /// To stop a node for a while, such as for an upgrade, call only `shutdown`: it keeps its vote.
     /// If all nodes leave, the last one remains the only voter: start that one first. It does

@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::event::ClusterEvent;
 use crate::link::requests::Answered;
 use crate::node_context::NodeContext;
+use crate::published_view::PublishedView;
 use crate::router::{RequestOutcome, RoutedTarget};
 use crate::runtime::Runtime;
 use crate::services::PROBE;
@@ -127,9 +128,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// lasts. It never resends a request that may have been executed.
     ///
     /// While its role has no live holder, as during a failover, a request waits for one until its
-    /// timeout. It does not wait if a majority of the voters is missing. It ends with
-    /// [`Error::Disconnected`] when the role moves after it was sent, and the former holder is then
-    /// silent for twice `raft.election_timeout_max`.
+    /// timeout. It does not wait if this node has left, or knows no live majority of the voters. It
+    /// ends with [`Error::Disconnected`] when the role moves after it was sent, and the former
+    /// holder is then silent for twice `raft.election_timeout_max`.
     ///
     /// If this future is dropped, the request may still be executed, but no longer counts as in
     /// flight.
@@ -221,7 +222,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Waits until the role that `request` needs has a live holder, under another epoch than
-    /// `failed`. Returns false at `end`, or if too few voters are alive to choose a holder.
+    /// `failed`. Returns false at `end`, or if no grant can be expected.
     async fn wait_for_holder(
         &self,
         request: &Request,
@@ -229,7 +230,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         end: Time,
     ) -> Result<bool, Error> {
         let context = self.context()?;
-        let lacks_voters = |it: &Shortfall| matches!(it, Shortfall::Voters { .. });
         let held = context.tasks.until_stopped(async {
             loop {
                 let replaced = context.router.replaced.listen();
@@ -238,8 +238,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                     Ok((_, epoch)) if epoch.is_some() && epoch == failed => {}
                     Ok(_) | Err(_) => return true,
                 }
-                let view = context.published.view().filter(|it| !it.quorum.has_leader);
-                if view.is_some_and(|it| it.quorum.shortfalls.iter().any(lacks_voters)) {
+                if !context
+                    .published
+                    .view()
+                    .is_some_and(|it| may_learn_of_grant(&it))
+                {
                     return false;
                 }
                 replaced.await;
@@ -363,6 +366,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     pub fn routes(&self) -> Result<Arc<Snapshot>, Error> {
         Ok(self.running()?.context.router.snapshot())
     }
+}
+
+/// Whether a leader can grant a role now or after an election, and this node would learn of it.
+fn may_learn_of_grant(view: &PublishedView) -> bool {
+    let lacks_voters = |it: &Shortfall| matches!(it, Shortfall::Voters { .. });
+    let can_elect = view.quorum.has_leader || !view.quorum.shortfalls.iter().any(lacks_voters);
+    can_elect && !view.is_former_member()
 }
 
 /// Returns when the role that `node` held under `epoch` has moved, and the node has then ignored

@@ -2401,6 +2401,10 @@ async fn node_that_has_left_refuses_commands_and_reads_until_it_joins_again() {
         assert_eq!(error.as_ref(), Some(&left));
     }
     assert!(!left.may_have_happened());
+    let mut request = quorate_runtime::Request::to_role(RoleName::new("free").expect("a name"));
+    request.timeout = Duration::MAX;
+    let routed = with_timeout(&runtime, "the request", two.request_to(&request, "?")).await;
+    assert!(routed.is_err_and(|it| !it.may_have_happened()));
     let problems = two.health_check().await.problems;
     assert!(matches!(&problems[..], [it] if it.contains("has left")));
 
