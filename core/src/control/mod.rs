@@ -135,6 +135,8 @@ pub enum Input {
     },
     /// The leader has changed; `None` if no leader is known.
     Leader(Option<NodeId>),
+    /// A new connection to a node is in use. Messages on an earlier one may be lost.
+    Connected(NodeId),
     /// Raft could not append this now; its proposer repeats it.
     NotAppended(Arc<Envelope>),
     /// Raft rejects this for good.
@@ -309,6 +311,8 @@ impl Control {
                 self.answer(envelope.key(), not_appended(refused), out);
             }
             Input::Leader(leader) => self.on_leader(now, leader, out),
+            Input::Connected(node) if self.leader == Some(node) => self.forward_all(now, out),
+            Input::Connected(_) => {}
             Input::Restored(state) => self.on_restored(*state, out),
         }
     }
@@ -900,6 +904,16 @@ mod tests {
         let out = commit(&mut control, 4, &envelope(1));
         assert_eq!(out, [reply(1, passed(4))], "answered by the log itself");
         assert_eq!(control.deadline(), None);
+    }
+
+    #[test]
+    fn proposal_is_forwarded_again_over_a_new_connection_to_the_leader() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(OTHER)));
+        step(&mut control, 0, propose(1, 1));
+        assert_eq!(step(&mut control, 1, Input::Connected(NodeId(3))), []);
+        let out = step(&mut control, 2, Input::Connected(OTHER));
+        assert_eq!(out, [forward_to(OTHER, 1)]);
     }
 
     #[test]

@@ -596,6 +596,7 @@ impl Node {
                 }));
                 next.push(Work::Membership(up));
                 next.push(Work::Gossip(gossip::Input::Connected(node)));
+                next.push(control::Input::Connected(node).into());
                 // Otherwise it is reachable once it has joined.
                 if self.is_admitted(peer.node) {
                     next.push(Work::Raft(raft::Input::PeerUp { node: peer.node }));

@@ -372,6 +372,14 @@ struct PendingRead {
 }
 
 impl PendingRead {
+    fn request(&self, boot: u64) -> Message {
+        Message::ReadIndex(ReadIndex {
+            boot,
+            number: self.number,
+            purpose: self.purpose,
+        })
+    }
+
     /// Its answer, once its read index is committed. A `RenewalTest` only clears `is_late`.
     fn answer(&self, commit: LogIndex, is_late: &mut bool) -> Option<Output> {
         let index = self.index.filter(|it| *it <= commit)?;
@@ -399,7 +407,7 @@ impl PendingRead {
 /// * F4. A confirmed read of the host keeps waiting while entries or a snapshot are in flight, up
 ///   to `wait_max`. A new read would get a later index, so at a steady lag none would succeed.
 ///
-/// Deliberately absent: a second request when no answer comes. The host repeats a refused read.
+/// Deliberately absent: a timer that repeats a request. The host repeats a refused read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PendingReads {
     /// A random number of this boot, drawn with the first read.
@@ -437,28 +445,36 @@ impl Raft {
         let pending_reads = &mut self.pending_reads;
         let boot = *pending_reads.boot.get_or_insert_with(|| random.word());
         pending_reads.last += 1;
-        let number = pending_reads.last;
         let purpose = match ticket {
             Ticket::LEASE if pending_reads.is_late => ReadPurpose::RenewalTest,
             Ticket::LEASE => ReadPurpose::Renewal,
             _ => ReadPurpose::Read,
         };
-        pending_reads.open.push_back(PendingRead {
+        let read = PendingRead {
             ticket,
-            number,
+            number: pending_reads.last,
             came: now,
             due: now + self.config.election_timeout_max * READ_TIMEOUT_FACTOR,
             is_behind_backlog: false,
             purpose,
             index: None,
-        });
-        self.stats.reads_by_leader += 1;
-        let request = ReadIndex {
-            boot,
-            number,
-            purpose,
         };
-        self.send(leader, Message::ReadIndex(request));
+        pending_reads.open.push_back(read);
+        self.stats.reads_by_leader += 1;
+        self.send(leader, read.request(boot));
+    }
+
+    /// Asks again over a new connection. If two dials have crossed, a request or its answer may be
+    /// lost with the connection that was closed.
+    pub(super) fn repeat_unconfirmed_reads(&mut self, leader: NodeId) {
+        let PendingReads { boot, open, .. } = &self.pending_reads;
+        for read in open.iter().filter(|it| it.index.is_none()) {
+            let message = read.request(boot.unwrap_or_default());
+            self.out.push(Output::Send {
+                to: leader,
+                message,
+            });
+        }
     }
 
     pub(super) fn on_read_index_reply(&mut self, from: NodeId, reply: &ReadIndexReply) {

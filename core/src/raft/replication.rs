@@ -734,6 +734,9 @@ impl Raft {
         if self.bootstrap.is_some() {
             self.ask_about_log(node);
         }
+        if self.leader == Some(node) {
+            self.repeat_unconfirmed_reads(node);
+        }
         self.resume_replication(node);
     }
 

@@ -176,6 +176,17 @@ fn unconfirmed_read_ends_when_the_connection_breaks_or_the_leader_refuses() {
 }
 
 #[test]
+fn unconfirmed_read_is_repeated_over_a_new_connection_to_the_leader() {
+    let mut raft = following(1);
+    let (confirmed, lost) = (ask(&mut raft, 20, 7), ask(&mut raft, 20, 8));
+    receive(&mut raft, 21, LEADER, reported(confirmed, Some(9)));
+    assert_eq!(do_step(&mut raft, 22, Input::PeerUp { node: n(3) }), []);
+    let (to, message) = (n(LEADER), Message::ReadIndex(lost));
+    let out = do_step(&mut raft, 23, Input::PeerUp { node: to });
+    assert_eq!(out, [Output::Send { to, message }]);
+}
+
+#[test]
 fn pending_read_times_out_confirmed_or_not() {
     let mut raft = following(1);
     let request = ask(&mut raft, 20, 7);
