@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `Barrier`, `Write`, `WriteIf`, `Machine` with commands of the host | yes | yes |
 //! | `Machine` with a checksum, which halts a replica that differs | yes | no |
-//! | `ReleaseRole` | yes | a role that it holds |
+//! | `ReleaseRole` | yes | a role that it holds, or held until it was revoked |
 //! | `ChangeVoters` | yes | the removal of its own vote |
 //! | `DemoteVoter`, `RemoveNode`, `Drain`, `EndDrain`, `SetLease` | yes | itself |
 //! | `GrantRole`, `ForceVoters`, `AdmitNode`, `RaiseLevel`, `SetStrategy` | yes | no |
@@ -36,7 +36,9 @@ pub fn may_propose(member: NodeId, command: &Command, state: &State) -> bool {
         },
         // A later epoch may be that of a grant to another node, which is not applied yet.
         Command::ReleaseRole { role, expected } => state.role(role).is_some_and(|it| {
-            *expected <= it.epoch && it.holder.is_some_and(|holder| holder.node == member)
+            let revoked_from = state.placement().expired.get(role).and_then(|it| it.node);
+            let holder = it.holder.map(|holder| holder.node).or(revoked_from);
+            *expected <= it.epoch && holder == Some(member)
         }),
         Command::ChangeVoters(change) => {
             change.add.is_empty() && change.remove.iter().eq([&member])
@@ -105,7 +107,19 @@ mod tests {
             closes,
         };
         let mut state = State::default();
-        for (index, command) in [(1, grant("mine", me)), (2, grant("theirs", other))] {
+        let expire = |name, epoch| {
+            let (role, expected) = (role(name), Epoch(epoch));
+            Command::Placement(PlacementCommand::ExpireRole { role, expected })
+        };
+        let log = [
+            grant("mine", me),
+            grant("theirs", other),
+            grant("was-mine", me),
+            grant("was-theirs", other),
+            expire("was-mine", 3),
+            expire("was-theirs", 4),
+        ];
+        for (index, command) in (1..).zip(log) {
             let (client, request) = (ClientId(index), RequestId(1));
             let envelope = Envelope {
                 client,
@@ -142,6 +156,8 @@ mod tests {
             (release("mine", 3), false),
             (release("theirs", 1), false),
             (release("nobodys", 1), false),
+            (release("was-mine", 3), true),
+            (release("was-theirs", 4), false),
             (grant("new", me), false),
             (Command::ChangeVoters(VoterChange::remove(me)), true),
             (Command::ChangeVoters(VoterChange::remove(other)), false),

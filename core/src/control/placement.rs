@@ -135,6 +135,8 @@ pub enum PlacementCommand {
 /// The last holder of an exclusive role, which may still act on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Expired {
+    /// The node, unless the role was free. It may release the role even without a vote.
+    pub node: Option<NodeId>,
     /// The epoch under which it held the role.
     pub epoch: Epoch,
     /// The length of its lease.

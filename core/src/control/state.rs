@@ -305,6 +305,7 @@ impl State {
                 let earlier = self.placement.expired.get(role).copied();
                 self.set_holder(role, *expected, epoch, None)?;
                 let last = Expired {
+                    node: holder.map(|it| it.node),
                     epoch: *expected,
                     lease: earlier.map_or(lease, |it| it.lease),
                 };

@@ -342,7 +342,7 @@ impl<S: Runtime> RoleHandle<S> {
 
     /// Declares that the holder of `epoch` has certainly stopped, for example because its machine
     /// is switched off or refuses connections. The next node then gets an exclusive role at once
-    /// instead of after the lease. A non-voter may declare this only while it is the holder. If the
+    /// instead of after the lease. A non-voter may declare this only of itself. If the
     /// future is dropped, this may still be recorded. On the holder, this is [`HeldRole::release`].
     ///
     /// # Errors
