@@ -1,9 +1,9 @@
-//! A node hands over its sessions before it stops, or before it leaves the cluster.
+//! A node hands over its work before it stops, or before it leaves the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_lite::future::or;
+use futures_lite::future::{or, zip};
 use quorate_core::control::Command::Placement;
 use quorate_core::control::{self, PlacementCommand};
 use quorate_core::membership::Member;
@@ -19,7 +19,7 @@ use crate::services::ServiceEvent;
 /// How often the handover of the remaining sessions is retried.
 pub(crate) const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 
-/// Hands over the sessions and leaves, for the host or an operator; `None` if the node has stopped.
+/// Hands over sessions and exclusive roles, and leaves; `None` if the node has stopped.
 ///
 /// A task does the work, so that a refused leave ends its drain even if the caller has given up.
 /// Callers share that task: a second task would mistake the first one's drain for a drain that the
@@ -36,10 +36,15 @@ pub(crate) async fn leave<S: Runtime>(
     attempt.result().await.flatten()
 }
 
-/// Does not wait for the host to give back roles or to answer requests.
+/// Does not wait for the host to answer requests.
 async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<Answer, Refusal>> {
     let (runtime, timeout) = (&context.runtime, context.leave_timeout);
-    let before_drain = context.published.view().filter(|_| can_hand_over(context));
+    // It does not matter whether this node has sessions now: it could get those of another node
+    // that leaves.
+    let has_sessions = context.services.sessions(runtime.now()).is_started;
+    let needs_drain = |view: &Arc<PublishedView>| has_sessions || holds_exclusive_role(view);
+    let before_drain = context.published.view().filter(needs_drain);
+    let before_drain = before_drain.filter(|_| can_hand_over(context));
     if let Some(peer) = before_drain.as_ref().map(|view| view.status.me) {
         let nobody_is_left = async {
             while can_hand_over(context) {
@@ -48,7 +53,8 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
         };
         let handed_over = async {
             if decide(context, Placement(PlacementCommand::Drain { peer })).await {
-                or(hand_over(context, |_| {}), nobody_is_left).await;
+                let both = zip(hand_over(context, |_| {}), until_released(context));
+                or(async { _ = both.await }, nobody_is_left).await;
             }
         };
         let _left_to_backups = runtime.within(timeout, handed_over).await;
@@ -88,15 +94,28 @@ pub(crate) async fn finish_prepared<S: Runtime>(context: &NodeContext<S>, limit:
     let _still_in_doubt = context.runtime.within(limit, finished).await;
 }
 
-/// Whether the cluster has sessions, and the leader could move them to another member. It does not
-/// matter whether this node has any now: it could get those of another node that leaves.
+/// Waits until the host of this draining node has released its exclusive roles. The next holder
+/// would otherwise wait for the lease. No node serves them meanwhile, so this gives up after half a
+/// lease.
+async fn until_released<S: Runtime>(context: &NodeContext<S>) {
+    let view = context.published.view();
+    let lease = view.map(|it| it.placement.lease_of(it.status.me));
+    let expired = context.runtime.sleep(lease.unwrap_or_default() / 2);
+    as_long_as(context, holds_exclusive_role, expired).await;
+}
+
+fn holds_exclusive_role(view: &PublishedView) -> bool {
+    let mut held = view.roles_of(view.status.me);
+    held.any(|role| view.role_spec(role).is_some_and(|spec| spec.exclusive))
+}
+
+/// Whether the leader could move this node's work to another member.
 fn can_hand_over<S: Runtime>(context: &NodeContext<S>) -> bool {
     context.published.view().is_some_and(|view| {
         let me = context.name.node;
         let live = || view.members.iter().filter(|it| it.state.is_live());
         let drains = |it: &Member| view.placement.draining.get(&it.node) == Some(&it.peer().boot);
-        context.services.sessions(context.runtime.now()).is_started
-            && view.pause.is_none()
+        view.pause.is_none()
             && live().any(|it| it.node == me)
             && live().any(|it| it.node != me && !it.is_witness && !drains(it))
     })

@@ -29,6 +29,7 @@ on_both_runtimes!(
     hand_over_of_a_revoked_role_ends_the_wait_for_its_lease,
     draining_node_releases_an_exclusive_role_while_it_stands_by,
     draining_node_releases_an_exclusive_role_when_its_hand_over_fails,
+    exclusive_role_of_a_node_that_leaves_moves_without_waiting_for_its_lease,
     role_stays_with_its_dead_holder_until_a_pause_ends,
     node_takes_roles_again_after_the_end_of_its_drain,
     new_role_goes_to_the_most_advanced_node,
@@ -287,6 +288,20 @@ async fn draining_node_releases_an_exclusive_role_when_its_hand_over_fails<S: Ru
         };
         assert_eq!(zip(old.drain(TIMEOUT), hand_over).await.0, Ok(()));
     }
+}
+
+async fn exclusive_role_of_a_node_that_leaves_moves_without_waiting_for_its_lease<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (all, old, held) = three_with_exclusive_role::<S>(&test_cluster).await;
+    let stands_by = async {
+        held.lost().await;
+        let returned = all[old].role(ROLE).stand_by().await;
+        panic!("a node that leaves got {returned:?}");
+    };
+    assert_eq!(or(all[old].leave(), stands_by).await, Ok(()));
+    let (one, other) = (&all[(old + 1) % 3], &all[(old + 2) % 3]);
+    assert!(or(acquired(one), acquired(other)).await.epoch() > held.epoch());
 }
 
 async fn role_stays_with_its_dead_holder_until_a_pause_ends<S: Runtime>() {
