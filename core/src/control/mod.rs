@@ -311,8 +311,7 @@ impl Control {
                 self.answer(envelope.key(), not_appended(refused), out);
             }
             Input::Leader(leader) => self.on_leader(now, leader, out),
-            Input::Connected(node) if self.leader == Some(node) => self.forward_all(now, out),
-            Input::Connected(_) => {}
+            Input::Connected(node) => self.on_connected(now, node, out),
             Input::Restored(state) => self.on_restored(*state, out),
         }
     }
@@ -597,6 +596,18 @@ impl Control {
         }
     }
 
+    /// Repeats the proposals over a new connection to the leader. A change of the voters waits for
+    /// the timer: the leader could refuse one copy of it, and accept the next.
+    fn on_connected(&mut self, now: Time, node: NodeId, out: &mut Vec<Output>) {
+        let changes_voters = |it: &Proposal| {
+            let command = &it.envelope.command;
+            matches!(command, Command::ChangeVoters(_) | Command::ForceVoters(_))
+        };
+        if self.leader == Some(node) && !self.pending.iter().any(changes_voters) {
+            self.forward_all(now, out);
+        }
+    }
+
     fn on_leader(&mut self, now: Time, leader: Option<NodeId>, out: &mut Vec<Output>) {
         if self.leader == leader {
             return;
@@ -807,6 +818,7 @@ mod tests {
     use super::*;
     use crate::id::Peer;
     use crate::seed::{Seed, Stream};
+    use crate::voters::VoterChange;
 
     const ME: NodeId = NodeId(1);
     const OTHER: NodeId = NodeId(2);
@@ -914,6 +926,15 @@ mod tests {
         assert_eq!(step(&mut control, 1, Input::Connected(NodeId(3))), []);
         let out = step(&mut control, 2, Input::Connected(OTHER));
         assert_eq!(out, [forward_to(OTHER, 1)]);
+
+        let change = Input::Propose {
+            ticket: Ticket(2),
+            request: None,
+            command: Command::ChangeVoters(VoterChange::add(NodeId(3))),
+        };
+        step(&mut control, 3, change);
+        let out = step(&mut control, 4, Input::Connected(OTHER));
+        assert_eq!(out, [], "a change of the voters waits for the timer");
     }
 
     #[test]

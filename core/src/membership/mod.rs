@@ -111,8 +111,8 @@ settings! {
         /// How long `join` may take before it returns an error. The node continues to dial.
         join_timeout: Duration = secs(10); ms(100) => secs(600);
         /// How long a node that leaves waits until its vote is handed over; after that it stays a
-        /// member. Also how long it hands over sessions before that, how long it waits for its
-        /// transactions, and how long it gossips its leave.
+        /// member. Also how long it hands over sessions and exclusive roles before that, how long
+        /// it waits for its transactions, and how long it gossips its leave.
         leave_timeout: Duration = secs(5), wan secs(15); ms(100) => secs(600);
         /// Dead and left members remembered; the oldest are forgotten beyond that.
         tombstones_max: usize = 4096; 16 => 65_536;

@@ -187,8 +187,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// sessions that it has handed over. Without a quorum, that takes up to three times the
     /// timeout.
     ///
-    /// The holder of an exclusive role drains, too, and waits up to half of `control.role_lease`
-    /// for its host to release the role.
+    /// The holder of an exclusive role drains in the same way, and waits at most half of
+    /// `control.role_lease` for its host to release the role. No node serves the role meanwhile.
     ///
     /// It waits for up to one more timeout until its host has finished the transactions that it has
     /// prepared or is preparing. Once its vote is gone, it waits for the commands that it has

@@ -207,7 +207,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 return Err(error);
             }
             if epoch.is_some() && matches!(error, Error::Unreachable { .. }) {
-                // No other node may serve it yet. The pause limits these retries, not the budget.
+                // No other node may serve it yet. It has loaded no node, so it needs no budget.
                 let end = until.min(self.now() + context.election_timeout);
                 self.wait_for_holder(request, epoch, end).await?;
                 if self.now() >= until {

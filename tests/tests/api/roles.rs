@@ -42,7 +42,10 @@ on_both_runtimes!(
 /// Starts a node whose role lease is longer than any test.
 async fn started<S: Runtime>(cluster: &TestCluster, node: u64) -> ClusterNetworkManager<S> {
     let builder = cluster.node::<S>(node, 3);
-    let builder = builder.configure(|it| it.control.role_lease = Duration::from_secs(600));
+    let builder = builder.configure(|it| {
+        it.control.role_lease = Duration::from_secs(600);
+        it.membership.leave_timeout = TIMEOUT;
+    });
     let manager = builder.build().await.expect("a node");
     manager.start().await.expect("it starts");
     manager
