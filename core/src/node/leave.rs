@@ -61,7 +61,7 @@ impl Node {
         self.set_leaving(true);
     }
 
-    /// The host wants to join: the node stops leaving, unless its leave is not announced yet.
+    /// The host wants to join: the node stops leaving. A leave that is not announced yet goes on.
     pub(super) fn cancel_leave(&mut self) {
         if self.leaving.is_none_or(|it| it.stage == Stage::Announced) {
             self.set_leaving(false);

@@ -469,11 +469,8 @@ impl Raft {
     pub(super) fn repeat_unconfirmed_reads(&mut self, leader: NodeId) {
         let PendingReads { boot, open, .. } = &self.pending_reads;
         for read in open.iter().filter(|it| it.index.is_none()) {
-            let message = read.request(boot.unwrap_or_default());
-            self.out.push(Output::Send {
-                to: leader,
-                message,
-            });
+            let (to, message) = (leader, read.request(boot.unwrap_or_default()));
+            self.out.push(Output::Send { to, message });
         }
     }
 

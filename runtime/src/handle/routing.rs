@@ -207,7 +207,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 return Err(error);
             }
             if epoch.is_some() && matches!(error, Error::Unreachable { .. }) {
-                // No other node may serve it yet. It has loaded no node, so it needs no budget.
+                // Only the next holder can help. The request has reached no node, so this retry
+                // adds no load and needs no budget.
                 let end = until.min(self.now() + context.election_timeout);
                 self.wait_for_holder(request, epoch, end).await?;
                 if self.now() >= until {
@@ -238,19 +239,15 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                     Ok((_, epoch)) if epoch.is_some() && epoch == failed => {}
                     Ok(_) | Err(_) => return true,
                 }
-                if !context
-                    .published
-                    .view()
-                    .is_some_and(|it| may_learn_of_grant(&it))
-                {
+                let view = context.published.view();
+                if !view.is_some_and(|it| may_learn_of_grant(&it)) {
                     return false;
                 }
                 replaced.await;
             }
         });
         let held = context.runtime.within(end.since(self.now()), held).await;
-        held.unwrap_or(Some(false))
-            .ok_or_else(|| self.stop_reason())
+        held.map_or(Ok(false), |held| held.ok_or_else(|| self.stop_reason()))
     }
 
     /// Turns `NoHolder` into `NoQuorum` if there is no quorum, since no role can be granted then.

@@ -186,11 +186,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         drop(outcome);
         let mut awaited = BTreeSet::from_iter(results.keys().copied());
         while !awaited.is_empty() {
-            match context
-                .runtime
-                .within(BROADCAST_POLL, outcomes.recv())
-                .await
-            {
+            let next = context.runtime.within(BROADCAST_POLL, outcomes.recv());
+            match next.await {
                 Some(Ok((target, sent))) => {
                     awaited.remove(&target);
                     results.insert(target, sent);
