@@ -161,6 +161,12 @@ fn has_hole(bytes: &[u8], sector_rest: usize) -> bool {
         || parts.any(|zeros| zeros.len() >= SECTOR_BYTES)
 }
 
+/// Whether the bytes begin with unwritten space, or with a header that a crash cut short.
+fn is_unwritten(bytes: &[u8]) -> bool {
+    let are_zeros = |from, to| bytes.iter().take(to).skip(from).all(|byte| *byte == 0);
+    are_zeros(0, 8) || are_zeros(HEADER_LEN, SECTOR_BYTES)
+}
+
 /// The offsets of intact frames with the expected number or a later one, and whether they are
 /// marked.
 ///
@@ -190,8 +196,8 @@ fn intact_after(
             };
             let behind = &bytes[at + frame.len()..];
             let next = behind.get(8..).and_then(<[u8]>::first_chunk);
-            let is_free = behind.iter().take(8).all(|byte| *byte == 0);
-            if !is_free && next.is_some_and(|it| !is_next(frame.number, u64::from_le_bytes(*it))) {
+            let is_followed = next.is_none_or(|it| is_next(frame.number, u64::from_le_bytes(*it)));
+            if !is_followed && !is_unwritten(behind) {
                 continue;
             }
             if work < frame.checked.len() {

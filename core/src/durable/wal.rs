@@ -183,6 +183,24 @@ mod tests {
         }
     }
 
+    /// Only record 4 proves that record 3 was written whole, and record 5 is torn.
+    #[test]
+    fn a_flipped_bit_is_corruption_wherever_a_later_record_is_torn() {
+        let (mut bytes, ends) = log(5);
+        bytes[ends[2] - 1] ^= 1;
+        let corrupt = Corrupt {
+            segment: Lsn(1),
+            offset: ends[1],
+            expected: Lsn(3),
+        };
+        for cut in ends[3]..ends[4] {
+            let mut torn = bytes[..cut].to_vec();
+            assert_eq!(scan(&torn), Err(corrupt), "cut at {cut}");
+            torn.resize(4096, 0);
+            assert_eq!(scan(&torn), Err(corrupt), "zeros from {cut}");
+        }
+    }
+
     #[test]
     fn hole_in_the_last_write_is_a_torn_tail() {
         // Their frames begin at all offsets of a sector.
