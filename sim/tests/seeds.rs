@@ -451,6 +451,24 @@ fn ignoring_a_removed_leader_in_a_later_term_is_no_violation() {
     assert_eq!(report.violation, None);
 }
 
+/// n2 votes for itself in term 2, which nobody hears of, and loses its disk. It is rebuilt in
+/// term 1, and then votes for n3 in term 2.
+#[test]
+fn rebuilt_voter_may_vote_in_a_term_of_its_lost_disk() {
+    let text = "nodes 3
+        config bootstrap agreed
+        disk sync 100us..32.383ms
+        clients 1 every 200ms from 1s
+        at 92.25ms cut leader -> all for 222ms ; cut n1 <-> n2 for 340ms
+        at 381.25ms crash n2 wiped, restart after 14ms
+        at 886ms crash leader at persist 1, restart after 2ms
+        end at 4s";
+    let plan = Scenario::parse("old vote", text).unwrap();
+    let report = des::run(&plan.plan(995_000_727).unwrap(), Options::default());
+    assert_eq!(report.violation, None);
+    assert!(report.marks.has(Mark::Rebuilt));
+}
+
 /// After its pause, n1 has a connection in use and a spare one when it learns of n2's level.
 #[test]
 fn rejecting_a_node_may_close_the_connection_that_both_ends_keep() {

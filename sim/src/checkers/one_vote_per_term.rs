@@ -28,9 +28,10 @@ impl Checker {
         )
     }
 
-    /// Forgets a node's votes: the initial voters agreed that its earlier log no longer matters.
-    pub fn forget_votes(&mut self, voter: NodeId) {
-        self.votes.retain(|(of, _), _| *of != voter);
+    /// Forgets a node's votes in the terms after `term`. They were in a lost log, and can elect
+    /// nobody once the node has bootstrapped again or is rebuilt (decisions 010 and 014).
+    pub fn forget_votes_after(&mut self, voter: NodeId, term: Term) {
+        self.votes.retain(|(of, at), _| *of != voter || *at <= term);
     }
 }
 
@@ -46,9 +47,10 @@ mod tests {
         assert_eq!(checker.voted(voter, Term(5), one), Ok(()));
         assert_eq!(checker.voted(voter, Term(6), two), Ok(()));
         assert!(checker.voted(voter, Term(5), two).is_err());
-        checker.forget_votes(one);
+        checker.forget_votes_after(one, Term(4));
+        checker.forget_votes_after(voter, Term(5));
         assert!(checker.voted(voter, Term(5), two).is_err());
-        checker.forget_votes(voter);
+        checker.forget_votes_after(voter, Term(4));
         assert_eq!(checker.voted(voter, Term(5), two), Ok(()));
     }
 }

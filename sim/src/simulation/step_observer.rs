@@ -160,8 +160,10 @@ impl Simulation {
         match record {
             raft::Record::Bootstrapped { .. } => {
                 self.checkers.rebuilding_nodes_are_passive.started(id, None);
-                self.checkers.one_vote_per_term.forget_votes(id);
+                let checker = &mut self.checkers.one_vote_per_term;
+                checker.forget_votes_after(id, Term(0));
             }
+            raft::Record::Rebuilt => self.checkers.one_vote_per_term.forget_votes_after(id, term),
             raft::Record::LogTail { entries, .. } => {
                 verify!(self: removes_only_conflicts.kept(id, entries));
             }
