@@ -152,18 +152,15 @@ impl Disk {
     /// Flips one bit before the last record; false if there is no record before it. A flip in the
     /// last record looks like a torn write, so no log could detect it.
     pub fn flip_bit(&mut self, random: &mut Random) -> bool {
-        let Ok(loaded) = segments::load(&self.durable) else {
+        if segments::load(&self.durable).is_err() {
             return false;
-        };
+        }
         let earlier = self.durable.len().saturating_sub(1);
         let before: usize = self.durable[..earlier]
             .iter()
             .map(|it| it.bytes.len())
             .sum();
-        let last = self
-            .durable
-            .last()
-            .and_then(|last| start_of_last(last, loaded.last));
+        let last = self.durable.last().and_then(start_of_last);
         let end = before + last.unwrap_or(0);
         if end == 0 {
             return false;
@@ -228,15 +225,13 @@ impl Disk {
     }
 }
 
-/// The offset of the record `last`, which ends the segment; `None` if it is not in the segment.
-fn start_of_last(segment: &Segment, last: Lsn) -> Option<usize> {
-    let (mut bytes, len) = (Vec::new(), segment.bytes.len());
-    let count = last.0.checked_sub(segment.first.0)?;
+/// The offset of the last intact record of a segment, if it has one. A torn one may follow it.
+fn start_of_last(segment: &Segment) -> Option<usize> {
     let head = segments::head_len(segment)?;
-    let records = wal::scan(&segment.bytes, head, segment.first).ok()?.records;
-    let (lsn, record) = records.get(usize::try_from(count).ok()?)?;
+    let scan = wal::scan(&segment.bytes, head, segment.first).ok()?;
+    let ((lsn, record), mut bytes) = (scan.records.last()?, Vec::new());
     wal::encode(*lsn, record, &mut bytes);
-    len.checked_sub(bytes.len())
+    Some(scan.valid_len - bytes.len())
 }
 
 #[cfg(test)]
@@ -284,6 +279,22 @@ mod tests {
         disk.append(Lsn(2), &vote(4, 1));
         assert_eq!(disk.end_sync(), Some(Lsn(1)));
         assert!(disk.begin_sync(), "the next sync covers the later writes");
+    }
+
+    #[test]
+    fn flipped_bit_is_detected_beside_a_torn_write() {
+        for seed in 0..1000 {
+            let mut disk = Disk::default();
+            for number in 1..=3 {
+                disk.begin_sync();
+                disk.end_sync();
+                disk.append(Lsn(number), &vote(number, 1));
+            }
+            let mut random = Seed::from_number(seed).stream(Stream::Disk);
+            disk.crash(DiskOutcome::Torn, &mut random);
+            assert!(disk.flip_bit(&mut random));
+            assert!(disk.recover(0).is_err(), "seed {seed}");
+        }
     }
 
     #[test]
