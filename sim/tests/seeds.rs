@@ -469,6 +469,24 @@ fn rebuilt_voter_may_vote_in_a_term_of_its_lost_disk() {
     assert!(report.marks.has(Mark::Rebuilt));
 }
 
+/// The leader n3 has not known n2 for 5 s, and moves its role. It hears of n2 before the commit.
+#[test]
+fn role_may_move_from_an_unknown_holder_that_returns_meanwhile() {
+    let text = "nodes 3
+        disk sync 100us..36.8ms
+        clients 1 every 134ms from 1s
+        zombies 0
+        at 0s crash n1, restart after 5.479s
+        at 522ms crash leader at persist 1, restart after 2.325s
+        at 2.808s cut n2 -> all
+        at 10393687.5us mend n1 n2 n3
+        end at 13.626s";
+    let plan = Scenario::parse("unknown holder", text).unwrap();
+    let report = des::run(&plan.plan(12_338_001_013).unwrap(), Options::default());
+    assert_eq!(report.violation, None);
+    assert!(report.marks.has(Mark::RoleMoved));
+}
+
 /// After its pause, n1 has a connection in use and a spare one when it learns of n2's level.
 #[test]
 fn rejecting_a_node_may_close_the_connection_that_both_ends_keep() {

@@ -36,7 +36,6 @@ impl Simulation {
             checkers.progress.core.observe_voters(id, &process.voters);
         }
         for (at, command) in commands {
-            self.forget_unknown_holder(&command);
             self.observe_role(at, &command);
         }
         self.observe_lease(index);
@@ -108,6 +107,7 @@ impl Simulation {
             let process = self.hosts[index].process.as_ref();
             let now = process.map_or(0, |process| process.clock.at(self.now).as_nanos());
             verify!(self: roles_stay.appended(attempt, request, now));
+            self.forget_unknown_holder(index, role);
         }
     }
 
@@ -228,14 +228,10 @@ impl Simulation {
     }
 
     /// Allows a role to move if the leader does not know the holder's boot, or if the holder is no
-    /// longer a voter.
-    fn forget_unknown_holder(&mut self, command: &Command) -> Option<()> {
-        let Command::GrantRole { role, .. } = command else {
-            return None;
-        };
-        let leader = self.leader()?;
+    /// longer a voter. What counts is what the leader knows when it appends the grant.
+    fn forget_unknown_holder(&mut self, leader: usize, role: &RoleName) -> Option<()> {
         let view = self.hosts[leader].view()?;
-        let holder = self.checkers.roles_stay.holder(role)?;
+        let holder = view.control().state().roles().get(role)?.holder?;
         let known = view.membership().member(holder.node);
         let votes = view.raft().voters().contains(holder.node);
         if !votes || known.is_none_or(|known| known.peer() != holder) {
