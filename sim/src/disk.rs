@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn flipped_bit_is_detected_beside_a_torn_write() {
+    fn flipped_bit_before_a_torn_write_is_detected() {
         for seed in 0..1000 {
             let mut disk = Disk::default();
             for number in 1..=3 {

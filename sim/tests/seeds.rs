@@ -454,7 +454,7 @@ fn ignoring_a_removed_leader_in_a_later_term_is_no_violation() {
 /// n2 votes for itself in term 2, which nobody hears of, and loses its disk. It is rebuilt in
 /// term 1, and then votes for n3 in term 2.
 #[test]
-fn rebuilt_voter_may_vote_in_a_term_of_its_lost_disk() {
+fn rebuilt_voter_may_vote_again_in_a_later_term() {
     let text = "nodes 3
         config bootstrap agreed
         disk sync 100us..32.383ms

@@ -161,7 +161,8 @@ fn has_hole(bytes: &[u8], sector_rest: usize) -> bool {
         || parts.any(|zeros| zeros.len() >= SECTOR_BYTES)
 }
 
-/// Whether the bytes begin with unwritten space, or with a header that a crash cut short.
+/// Whether the bytes begin with unwritten space, or with a header that a crash cut short. A write
+/// tears at the end of a sector, so a whole sector of zeros follows such a header.
 fn is_unwritten(bytes: &[u8]) -> bool {
     let are_zeros = |from, to| bytes.iter().take(to).skip(from).all(|byte| *byte == 0);
     are_zeros(0, 8) || are_zeros(HEADER_LEN, SECTOR_BYTES)
@@ -196,8 +197,8 @@ fn intact_after(
             };
             let behind = &bytes[at + frame.len()..];
             let next = behind.get(8..).and_then(<[u8]>::first_chunk);
-            let is_followed = next.is_none_or(|it| is_next(frame.number, u64::from_le_bytes(*it)));
-            if !is_followed && !is_unwritten(behind) {
+            let is_in_order = next.is_none_or(|it| is_next(frame.number, u64::from_le_bytes(*it)));
+            if !is_in_order && !is_unwritten(behind) {
                 continue;
             }
             if work < frame.checked.len() {
