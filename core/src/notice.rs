@@ -12,7 +12,10 @@ use crate::level::{Incompatible, Level};
 use crate::membership::{self, MemberEvent};
 use crate::voters::Voters;
 use crate::wire::DecodeError;
-use crate::{gossip, placement, raft};
+use crate::{gossip, placement, raft, sessions, transaction};
+
+/// Buckets that are placed in one step. Each may have thousands of sessions to queue for copying.
+const PLACED_PER_STEP: usize = 8;
 
 /// Something an operator may want to know.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -205,6 +208,33 @@ impl Notice {
             Notice::UnreadableSnapshot { .. } => "unreadable_snapshot",
             Notice::DiskStalled => "disk_stalled",
             Notice::OutboxDropped { .. } => "outbox_dropped",
+        }
+    }
+
+    /// What a driver passes on to its [`Transactions`](transaction::Transactions).
+    #[must_use]
+    pub fn for_transactions(&self) -> Option<transaction::Input> {
+        if let Notice::Member(MemberEvent::Died { peer, .. } | MemberEvent::Left { peer }) = self {
+            Some(transaction::Input::Gone(*peer))
+        } else if let Notice::Coordinators(epochs) = self {
+            Some(transaction::Input::Coordinators(epochs.clone()))
+        } else if let Notice::LinkUp { peer, .. } = self {
+            Some(transaction::Input::Connected(peer.node))
+        } else {
+            None
+        }
+    }
+
+    /// What a driver passes on to its [`Sessions`](sessions::Sessions).
+    #[must_use]
+    pub fn for_sessions(&self) -> Vec<sessions::Input> {
+        if let Notice::SessionsPlaced(buckets) = self {
+            let steps = buckets.chunks(PLACED_PER_STEP);
+            Vec::from_iter(steps.map(|it| sessions::Input::Placed(it.to_vec())))
+        } else if let Notice::LinkUp { peer, .. } = self {
+            Vec::from([sessions::Input::Connected(peer.node)])
+        } else {
+            Vec::new()
         }
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! They exchange their own frames with the same services on other nodes, which the hosts do not
 //! see, and propose commands to the control log as a host does. Both retransmit unanswered
-//! messages, so a message that finds no connection or no room is dropped here.
+//! messages, by a timer and over each new connection. So a message that finds no connection or no
+//! room is dropped here.
 //!
 //! Only admitted members can send these frames.
 
@@ -16,7 +17,6 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use quorate_core::id::{NodeId, Peer};
-use quorate_core::membership::MemberEvent;
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
 use quorate_core::sessions::{self, Sessions};
@@ -34,9 +34,6 @@ const RECEIVED_MAX: usize = 16 * 1024;
 const RECEIVED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The minimum cost of a message in bytes, so that one node fills at most half of the queue.
 const COST_MIN: usize = 2 * RECEIVED_BYTES_MAX / RECEIVED_MAX;
-
-/// Buckets that are placed in one step. Each may have thousands of sessions to queue for copying.
-const PLACED_PER_STEP: usize = 8;
 
 /// A transaction that takes longer at the host degrades the health of its node.
 const UNFINISHED_MAX: Duration = Duration::from_secs(30);
@@ -221,19 +218,11 @@ impl Services {
 
     /// Forwards the node's notices that concern the services.
     pub(crate) fn note(&self, notice: &Notice) {
-        if let Notice::Member(MemberEvent::Died { peer, .. } | MemberEvent::Left { peer }) = notice
-        {
-            self.tell(ServiceEvent::Transactions(transaction::Input::Gone(*peer)));
+        if let Some(input) = notice.for_transactions() {
+            self.tell(ServiceEvent::Transactions(input));
         }
-        if let Notice::SessionsPlaced(buckets) = notice {
-            for buckets in buckets.chunks(PLACED_PER_STEP) {
-                let placed = sessions::Input::Placed(buckets.to_vec());
-                self.tell(ServiceEvent::Sessions(placed));
-            }
-        }
-        if let Notice::Coordinators(opened) = notice {
-            let opened = transaction::Input::Coordinators(opened.clone());
-            self.tell(ServiceEvent::Transactions(opened));
+        for input in notice.for_sessions() {
+            self.tell(ServiceEvent::Sessions(input));
         }
     }
 

@@ -234,6 +234,8 @@ pub enum Input {
     },
     /// The control log has placed buckets.
     Placed(Vec<(u16, Bucket)>),
+    /// A new connection to a node is in use. Messages that found no connection are lost.
+    Connected(NodeId),
 }
 
 /// The outputs of [`Sessions`].
@@ -460,6 +462,7 @@ impl Sessions {
             Input::HandOver => self.on_hand_over(cx),
             Input::Received { from, message } => self.on_message(cx, from, message),
             Input::Placed(buckets) => self.on_placed(cx, buckets),
+            Input::Connected(node) => self.on_connected(cx, node),
         }
         while let Some(message) = cx.loopback.pop_front() {
             self.on_message(cx, self.me.node, message);
@@ -543,6 +546,25 @@ impl Sessions {
         }
         if self.idle_scan.fire(cx.now) {
             self.end_idle(cx);
+        }
+    }
+
+    /// Retransmits the requests and copies that wait for `node`.
+    fn on_connected(&mut self, cx: &mut Context, node: NodeId) {
+        let asks = self.asks.iter().filter(|(_, asking)| {
+            let bucket = self.bucket(asking.ask.session.bucket());
+            bucket.is_some_and(|it| it.owner.peer.node == node)
+        });
+        for ticket in asks.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
+            self.send_ask(cx, ticket);
+        }
+        // Only the copies in flight. The others wait for their turn in a queue.
+        let copies = self.copy_again.keys().copied().filter(|session| {
+            let copy = self.own_bucket(*session).zip(self.copies.get(session));
+            copy.is_some_and(|(bucket, it)| it.lagging(&bucket).any(|to| to.peer.node == node))
+        });
+        for session in copies.collect::<Vec<_>>() {
+            self.retransmit_copy(cx, session);
         }
     }
 

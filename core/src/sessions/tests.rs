@@ -448,6 +448,24 @@ fn owner_without_a_backup_keeps_answering_when_it_is_asked_to_hand_over() {
 }
 
 #[test]
+fn new_connection_carries_the_requests_and_copies_that_wait_for_its_node() {
+    let mut cluster = Cluster::new();
+    cluster.held(3, holder(3, 1), Request::Open);
+    cluster.cut.extend([1, 2]);
+    let ticket = cluster.ask(3, holder(3, 1), save(1, "x"));
+    // First the owner n1 lacks the request of n3, then the backup n2 lacks the copy of n1.
+    for (from, to) in [(3, 1), (1, 2)] {
+        assert!(!cluster.answers.contains_key(&ticket));
+        cluster.step(from, Input::Connected(NodeId(4)));
+        assert_eq!(cluster.messages, []);
+        cluster.cut.remove(&to);
+        cluster.step(from, Input::Connected(NodeId(to)));
+        cluster.run();
+    }
+    assert_eq!(cluster.answers[&ticket], Answer::Saved);
+}
+
+#[test]
 fn lost_messages_are_repeated_and_every_request_is_answered_once() {
     let random = &mut Seed::from_number(1).stream(Stream::Workload);
     let mut cluster = Cluster::new();

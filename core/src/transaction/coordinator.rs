@@ -123,6 +123,18 @@ impl Coordinator {
         }
     }
 
+    /// Retransmits what `node` has not answered. This goes through the timers, so that a flapping
+    /// connection cannot postpone [`VOTE_TIMEOUT`].
+    pub(super) fn on_connected(&mut self, cx: &mut Context, node: NodeId) {
+        for (id, running) in &self.running {
+            let participant = running.participants.get(&node);
+            if participant.is_some_and(|it| it.operations.is_some() || running.is_finishing()) {
+                self.again.set(*id, cx.now);
+            }
+        }
+        self.on_tick(cx);
+    }
+
     pub(super) fn on_begin(&mut self, cx: &mut Context, ticket: Ticket, operations: Operations) {
         if operations.is_empty() {
             return cx.reply(ticket, Outcome::Committed);

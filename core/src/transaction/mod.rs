@@ -213,6 +213,8 @@ pub enum Input {
         /// Its outcome.
         outcome: Option<Logged>,
     },
+    /// A new connection to a node is in use. Messages that found no connection are lost.
+    Connected(NodeId),
     /// A process is dead or has left.
     Gone(Peer),
     /// The host has prepared a transaction, or reports that it cannot.
@@ -404,6 +406,7 @@ impl Transactions {
                 }
                 TransactionCommand::Settle { .. } => {}
             },
+            Input::Connected(node) => coordinator.on_connected(cx, node),
             Input::Gone(peer) => {
                 coordinator.on_gone(cx, peer);
                 participant.on_gone(cx, peer);

@@ -227,6 +227,45 @@ fn transaction_takes_effect_at_all_participants_or_at_none() {
 }
 
 #[test]
+fn new_connection_carries_what_its_participant_has_not_answered() {
+    let mut cluster = Cluster::new(4);
+    cluster.hosts[2].is_up = false;
+    cluster.begin(1, &[(2, YES), (3, YES)]);
+    cluster.run();
+    cluster.hosts[2].is_up = true;
+    for other in [2, 4] {
+        cluster.step(0, Input::Connected(NodeId(other)));
+        assert_eq!(cluster.messages, []);
+    }
+    cluster.step(0, Input::Connected(NodeId(3)));
+    while cluster.outcomes.is_empty() {
+        assert!(cluster.run_once());
+    }
+    // The outcome is lost as well.
+    cluster.messages.clear();
+    cluster.step(0, Input::Connected(NodeId(3)));
+    cluster.run();
+    assert_eq!(cluster.ended(cluster.first())[2], Some(true));
+}
+
+#[test]
+fn flapping_connection_does_not_postpone_the_timeout_of_a_vote() {
+    let mut cluster = Cluster::new(3);
+    cluster.hosts[2].is_up = false;
+    cluster.begin(1, &[(2, YES), (3, YES)]);
+    cluster.run();
+    for _ in 0..80 {
+        assert_eq!(cluster.outcomes, []);
+        cluster.now = cluster.now + Duration::from_millis(100);
+        cluster.step(0, Input::Connected(NodeId(3)));
+        cluster.step(0, Input::Tick);
+        cluster.run();
+    }
+    let why = Abort::Late { node: NodeId(3) };
+    assert_eq!(cluster.outcomes, [Outcome::Aborted { why }]);
+}
+
+#[test]
 fn readers_and_a_lone_participant_need_no_entry() {
     let mut cluster = Cluster::new(3);
     cluster.begin(1, &[(2, READ), (3, READ)]);

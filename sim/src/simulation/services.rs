@@ -12,7 +12,6 @@ use std::hash::{Hash, Hasher};
 use quorate_core::control::sessions::{Bucket, Replica};
 use quorate_core::control::{self, TransactionCommand, TransactionId};
 use quorate_core::id::{Epoch, NodeId, Peer, Ticket};
-use quorate_core::membership::MemberEvent;
 use quorate_core::node::{Answer, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
@@ -213,18 +212,11 @@ impl Simulation {
 
     /// Forwards the notices of a node that concern the machines.
     pub(super) fn note_services(&mut self, index: usize, notice: &Notice) {
-        if let Notice::Member(MemberEvent::Died { peer, .. } | MemberEvent::Left { peer }) = notice
-        {
-            let gone = transaction::Input::Gone(*peer);
-            self.queue_service_input(index, Input::Transactions(gone));
+        if let Some(input) = notice.for_transactions() {
+            self.queue_service_input(index, Input::Transactions(input));
         }
-        if let Notice::SessionsPlaced(buckets) = notice {
-            let placed = sessions::Input::Placed(buckets.clone());
-            self.queue_service_input(index, Input::Sessions(placed));
-        }
-        if let Notice::Coordinators(opened) = notice {
-            let opened = transaction::Input::Coordinators(opened.clone());
-            self.queue_service_input(index, Input::Transactions(opened));
+        for input in notice.for_sessions() {
+            self.queue_service_input(index, Input::Sessions(input));
         }
     }
 
