@@ -3,8 +3,11 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use clap::ValueEnum;
+
 use crate::plan::Plan;
 use crate::scenario::{Limits, Scenario, ScenarioError, Seeds, nearest};
+use crate::swarm::Area;
 use crate::{scenarios, swarm};
 
 /// The argument that selects random plans instead of a scenario.
@@ -13,8 +16,8 @@ pub const SWARM: &str = "swarm";
 /// A source of one plan per seed.
 #[derive(Clone, Debug)]
 pub enum ResolvedInput {
-    /// Random plans from `swarm::expand`.
-    Swarm,
+    /// Random plans: those of `soak` with this focus.
+    Swarm(Option<Area>),
     /// A built-in scenario, or a file.
     Text(Scenario),
 }
@@ -25,8 +28,8 @@ impl ResolvedInput {
     /// # Errors
     /// It is neither a scenario nor a readable file of one.
     pub fn find(what: &str) -> Result<ResolvedInput, ScenarioError> {
-        if what == SWARM {
-            return Ok(ResolvedInput::Swarm);
+        if let Some(swarm) = ResolvedInput::swarm(what) {
+            return Ok(swarm);
         }
         if let Some(built_in) = scenarios::find(what) {
             return Ok(ResolvedInput::Text(built_in.read()?));
@@ -43,11 +46,25 @@ impl ResolvedInput {
         }
     }
 
+    /// Whether an argument names a plan without a file.
+    pub(crate) fn is_built_in(what: &str) -> bool {
+        ResolvedInput::swarm(what).is_some() || scenarios::find(what).is_some()
+    }
+
+    /// Resolves `swarm`, or `swarm:AREA`.
+    fn swarm(what: &str) -> Option<ResolvedInput> {
+        let focus = match what.strip_prefix(SWARM)? {
+            "" => None,
+            rest => Some(Area::from_str(rest.strip_prefix(':')?, false).ok()?),
+        };
+        Some(ResolvedInput::Swarm(focus))
+    }
+
     /// The seeds that the scenario names; 1 for the swarm.
     #[must_use]
     pub fn seeds(&self) -> Seeds {
         match self {
-            ResolvedInput::Swarm => Seeds::one(1),
+            ResolvedInput::Swarm(_) => Seeds::one(1),
             ResolvedInput::Text(scenario) => scenario.seeds,
         }
     }
@@ -58,7 +75,7 @@ impl ResolvedInput {
     /// The values drawn for this seed make the scenario inconsistent.
     pub fn plan(&self, seed: u64) -> Result<Plan, ScenarioError> {
         match self {
-            ResolvedInput::Swarm => Ok(swarm::expand(seed)),
+            ResolvedInput::Swarm(focus) => Ok(swarm::expand_for(seed, *focus)),
             ResolvedInput::Text(scenario) => {
                 let mut plan = scenario.plan(seed)?;
                 // The fingerprint in a file is that of its own seed.
@@ -71,7 +88,7 @@ impl ResolvedInput {
     /// A warning if the seed's first draw was invalid and it had to draw again.
     pub(crate) fn warning(&self, seed: u64) -> Option<String> {
         match self {
-            ResolvedInput::Swarm => None,
+            ResolvedInput::Swarm(_) => None,
             ResolvedInput::Text(scenario) => scenario.warning(seed),
         }
     }
@@ -83,8 +100,8 @@ impl ResolvedInput {
     pub fn plan_within(&self, seed: Option<u64>, limits: &Limits) -> Result<Plan, ScenarioError> {
         let seed = seed.unwrap_or(self.seeds().first);
         let plan = match self {
-            ResolvedInput::Swarm => {
-                let text = swarm::expand(seed).to_text();
+            ResolvedInput::Swarm(focus) => {
+                let text = swarm::expand_for(seed, *focus).to_text();
                 Scenario::parse(SWARM, &text)?.plan_within(seed, limits)
             }
             ResolvedInput::Text(scenario) => scenario.plan_within(seed, limits),

@@ -1,6 +1,7 @@
 //! Runs many seeds in parallel. Each run uses one thread.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -69,9 +70,9 @@ pub struct SoakSummary {
     /// Writes refused because their epoch was stale.
     pub stale_refused: u64,
     /// The slowest agreement of all member lists after a heal.
-    pub converged_after_ns_max: u64,
+    pub slowest_convergence: Slowest,
     /// The slowest first write after a heal.
-    pub progress_after_ns_max: u64,
+    pub slowest_progress: Slowest,
     /// Violations by checker.
     pub violations: BTreeMap<&'static str, u64>,
     /// The coverage marks that any run hit.
@@ -84,6 +85,32 @@ pub struct SoakSummary {
     /// The plans that failed, with their reports, sorted by seed.
     #[serde(skip)]
     pub failures: Vec<(Plan, Report)>,
+}
+
+/// The run of a soak that took longest to recover in some respect.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Slowest {
+    /// The time from its heal.
+    pub after_ns: u64,
+    /// Its seed; `None` if no run has recovered after a heal.
+    pub seed: Option<u64>,
+}
+
+impl Slowest {
+    fn add(&mut self, seed: u64, after_ns: Option<u64>) {
+        if let Some(after_ns) = after_ns.filter(|it| self.seed.is_none() || *it > self.after_ns) {
+            (self.after_ns, self.seed) = (after_ns, Some(seed));
+        }
+    }
+}
+
+impl fmt::Display for Slowest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.seed {
+            Some(seed) => write!(f, "{} ms (seed {seed})", self.after_ns / 1_000_000),
+            None => f.write_str("never"),
+        }
+    }
 }
 
 impl SoakSummary {
@@ -116,10 +143,8 @@ impl SoakSummary {
         self.events += totals.events;
         self.acknowledged += totals.acknowledged;
         self.stale_refused += totals.stale_refused;
-        let slowest = |max: u64, this: Option<u64>| max.max(this.unwrap_or(0));
-        self.converged_after_ns_max =
-            slowest(self.converged_after_ns_max, totals.converged_after_ns);
-        self.progress_after_ns_max = slowest(self.progress_after_ns_max, totals.progress_after_ns);
+        (self.slowest_convergence).add(plan.seed, totals.converged_after_ns);
+        (self.slowest_progress).add(plan.seed, totals.progress_after_ns);
         if let Some(violation) = &report.violation {
             *self.violations.entry(violation.checker).or_default() += 1;
             self.failures.push((plan, report));

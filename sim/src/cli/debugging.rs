@@ -10,14 +10,13 @@ use super::replay::read_recordings;
 use super::{Failure, OK, VerbResult, complain, exit_code, say};
 use crate::diff::{self, Row};
 use crate::engine::des;
-use crate::input_resolution::{ResolvedInput, SWARM};
+use crate::input_resolution::ResolvedInput;
 use crate::mutants;
 use crate::parallel::cores;
 use crate::plan::Plan;
 use crate::recording_import::is_recording_path;
 use crate::replay;
 use crate::scenario::Seeds;
-use crate::scenarios;
 use crate::shrink;
 use crate::span::Span;
 use crate::why::{self, Fact};
@@ -106,7 +105,7 @@ pub(super) fn find(what: &str, seed: Option<u64>) -> Result<Plan, Failure> {
 /// Like [`find`], but a file wins over a built-in scenario of the same name.
 pub(super) fn find_file_first(path: &Path, seed: Option<u64>) -> Result<Plan, Failure> {
     let what = path.to_string_lossy();
-    match (what == SWARM || scenarios::find(&what).is_some()) && path.is_file() {
+    match ResolvedInput::is_built_in(&what) && path.is_file() {
         true => find(&format!("./{what}"), seed),
         false => find(&what, seed),
     }
@@ -179,9 +178,7 @@ pub(super) fn shrink(args: &Shrink, json: bool) -> VerbResult {
 
 pub(super) fn diff(args: &Diff, json: bool) -> VerbResult {
     let mut inputs = args.b.iter().chain([&args.a]);
-    if inputs
-        .any(|it| scenarios::find(it).is_none() && it != SWARM && is_recording_path(Path::new(it)))
-    {
+    if inputs.any(|it| !ResolvedInput::is_built_in(it) && is_recording_path(Path::new(it))) {
         return Err("`diff` takes no recordings; use `replay`, `why` or `view` for them".into());
     }
     let rows = |what: &str| find(what, args.seed).map(|plan| diff::rows(&des::record(&plan).1));

@@ -17,7 +17,7 @@ use crate::scenarios;
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
     /// A scenario name, a scenario or plan file (`-` for the standard input), or `swarm` for a
-    /// random plan from the seed.
+    /// random plan from the seed. `swarm:AREA` is the plan of `soak --focus AREA`.
     what: String,
     /// The seed. Default: the seeds in the file, or 1.
     #[arg(long)]

@@ -220,9 +220,8 @@ fn print_results(summary: &SoakSummary, plans: Vec<String>, marks: Option<Marks>
         summary.stale_refused,
     ));
     say(format!(
-        "slowest after a heal: first write {} ms, member lists agree {} ms",
-        summary.progress_after_ns_max / 1_000_000,
-        summary.converged_after_ns_max / 1_000_000,
+        "slowest after a heal: first write {}, member lists agree {}",
+        summary.slowest_progress, summary.slowest_convergence,
     ));
     let (hit, all) = (summary.marks.count(), Mark::ALL.len());
     say(format!("marks hit {hit}/{all}"));
