@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use quorate_runtime::core::time::Time;
-pub use quorate_runtime::runtime::{Reader, Runtime, Writer};
+pub use quorate_runtime::runtime::{Reader, Runtime, Work, Writer};
 use smol::future::FutureExt;
 use smol::{Async, Executor, Timer};
 
@@ -128,10 +128,7 @@ impl Runtime for SmolRuntime {
         quorate_runtime::tls::os_entropy()
     }
 
-    async fn blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> io::Result<T> {
+    async fn run_blocking(&self, work: Work) -> io::Result<()> {
         // A smol task propagates a panic to the task that awaits it. Here it becomes an error, as
         // on other runtimes.
         let done = AssertUnwindSafe(smol::unblock(work)).catch_unwind().await;

@@ -9,7 +9,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use quorate_runtime::core::time::Time;
-pub use quorate_runtime::runtime::{Reader, Runtime, Writer};
+pub use quorate_runtime::runtime::{Reader, Runtime, Work, Writer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -130,10 +130,7 @@ impl Runtime for TokioRuntime {
         quorate_runtime::tls::os_entropy()
     }
 
-    async fn blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> io::Result<T> {
+    async fn run_blocking(&self, work: Work) -> io::Result<()> {
         let running = self.home().spawn_blocking(work);
         let done = running.await;
         done.map_err(|error| io::Error::other(error.to_string()))

@@ -14,8 +14,12 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
+use futures_channel::oneshot;
 use futures_lite::future;
 use quorate_core::time::Time;
+
+/// Blocking work. It is boxed because an executor is compiled once for each type that it runs.
+pub type Work = Box<dyn FnOnce() + Send>;
 
 /// What Quorate needs from an async runtime.
 pub trait Runtime: Clone + Default + Send + Sync + 'static {
@@ -100,16 +104,30 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
     /// The monotonic time since this runtime was made.
     fn now(&self) -> Time;
 
-    /// Runs blocking work where it does not hold up other tasks. Dropping the future discards the
-    /// result but does not interrupt work that has started. Work that is still queued may or may
-    /// not run: tokio runs it, smol cancels it.
+    /// Runs blocking work where it does not hold up other tasks. Dropping the future does not
+    /// interrupt work that has started. Work that is still queued may or may not run: tokio runs
+    /// it, smol cancels it.
+    ///
+    /// # Errors
+    /// When the work panicked or the runtime is shutting down.
+    fn run_blocking(&self, work: Work) -> impl Future<Output = io::Result<()>> + Send;
+
+    /// Like [`run_blocking`](Self::run_blocking), for work with a result. Dropping the future
+    /// discards the result.
     ///
     /// # Errors
     /// When the work panicked or the runtime is shutting down.
     fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> impl Future<Output = io::Result<T>> + Send;
+    ) -> impl Future<Output = io::Result<T>> + Send {
+        let (sender, result) = oneshot::channel();
+        let running = self.run_blocking(Box::new(move || drop(sender.send(work()))));
+        async move {
+            running.await?;
+            result.await.map_err(io::Error::other)
+        }
+    }
 
     /// Returns random bytes for seeds and ids. The default uses the standard library's hash keys,
     /// which a simulation controls. A real runtime should return `tls::os_entropy()`.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
 use event_listener::Event;
-use futures_lite::future::or;
+use futures_lite::future::{Boxed, or};
 
 use crate::runtime::Runtime;
 use crate::yielding::yield_now;
@@ -38,15 +38,10 @@ impl<S: Runtime> Tasks<S> {
     }
 
     /// Runs a task, unless the node stops.
-    pub(crate) fn spawn<T: Send>(&self, task: impl Future<Output = T> + Send + 'static) {
+    pub(crate) fn spawn<T: 'static>(&self, task: impl Future<Output = T> + Send + 'static) {
         let token = self.token().clone();
         if let Some(token) = token {
-            // The async block would store an unboxed future twice, and a connection's has 20 KB.
-            let task = Box::pin(task);
-            self.runtime.spawn(async move {
-                let _result = task.await;
-                drop(token);
-            });
+            spawn_holding(&self.runtime, Box::pin(task), token);
         }
     }
 
@@ -106,4 +101,19 @@ impl<S: Runtime> Tasks<S> {
     fn token(&self) -> MutexGuard<'_, Option<Sender<Infallible>>> {
         self.token.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Runs a task, and drops `token` when it ends.
+///
+/// An unboxed task would be stored twice, and the driver's would overflow the stack on its way. The
+/// box also hides the type, for each of which the executor would be compiled again.
+pub(crate) fn spawn_holding<S: Runtime, T: 'static>(
+    runtime: &S,
+    task: Boxed<T>,
+    token: Sender<Infallible>,
+) {
+    runtime.spawn(async move {
+        let _result = task.await;
+        drop(token);
+    });
 }

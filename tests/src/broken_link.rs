@@ -1,7 +1,8 @@
-//! A runtime whose connections to chosen addresses fail or are slow. Two nodes that each run on
-//! their own instance have a broken or slow link between them, while their other links work.
+//! A runtime whose connections to chosen addresses fail or are slow. Two nodes that run on it have
+//! a broken or slow link between them, while their links to nodes on other runtimes work.
 //! A test can also advance its clock, and make `accept` fail.
 
+use std::any::TypeId;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -12,12 +13,14 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_runtime::core::time::Time;
-use quorate_runtime::runtime::{Reader, Runtime};
+use quorate_runtime::runtime::{Reader, Runtime, Work};
 
-/// For each `N`, the read delay of `BrokenLink<S, N>` by address; `None` if connecting fails. All
-/// tests of a process share the maps, but use different addresses.
-static LINKS: [Mutex<BTreeMap<SocketAddr, Option<Duration>>>; 2] =
-    [const { Mutex::new(BTreeMap::new()) }; 2];
+/// The `S` of a `BrokenLink<S>`, and an address that it connects to.
+type Link = (TypeId, SocketAddr);
+
+/// The read delay of each link; `None` if connecting fails. All tests of a process share the map,
+/// but use different addresses.
+static LINKS: Mutex<BTreeMap<Link, Option<Duration>>> = Mutex::new(BTreeMap::new());
 
 thread_local! {
     static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -37,39 +40,40 @@ pub fn skip(span: Duration) {
 
 /// The runtime `S`, from which some addresses cannot be reached, or are slow.
 #[derive(Clone, Debug, Default)]
-pub struct BrokenLink<S, const N: usize>(S);
+pub struct BrokenLink<S>(S);
 
-impl<S, const N: usize> BrokenLink<S, N> {
+impl<S: Runtime> BrokenLink<S> {
     /// Makes new connections from this runtime to `address` fail.
-    pub fn cut(address: SocketAddr) -> LinkGuard<N> {
+    pub fn cut(address: SocketAddr) -> LinkGuard {
         Self::set(address, None)
     }
 
     /// Delays by `delay` all reads on new connections to `address`.
-    pub fn slow(address: SocketAddr, delay: Duration) -> LinkGuard<N> {
+    pub fn slow(address: SocketAddr, delay: Duration) -> LinkGuard {
         Self::set(address, Some(delay))
     }
 
     fn link(address: SocketAddr) -> Option<Option<Duration>> {
-        let links = LINKS[N].lock().unwrap_or_else(PoisonError::into_inner);
-        links.get(&address).copied()
+        let links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
+        links.get(&(TypeId::of::<S>(), address)).copied()
     }
 
-    fn set(address: SocketAddr, link: Option<Duration>) -> LinkGuard<N> {
-        let mut links = LINKS[N].lock().unwrap_or_else(PoisonError::into_inner);
-        links.insert(address, link);
-        LinkGuard(address)
+    fn set(address: SocketAddr, delay: Option<Duration>) -> LinkGuard {
+        let link = (TypeId::of::<S>(), address);
+        let mut links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
+        links.insert(link, delay);
+        LinkGuard(link)
     }
 }
 
 /// Restores a cut or slow link when it is dropped, because a later test may get the same port.
 #[derive(Debug)]
 #[must_use]
-pub struct LinkGuard<const N: usize>(SocketAddr);
+pub struct LinkGuard(Link);
 
-impl<const N: usize> Drop for LinkGuard<N> {
+impl Drop for LinkGuard {
     fn drop(&mut self) {
-        let mut links = LINKS[N].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
         links.remove(&self.0);
     }
 }
@@ -103,7 +107,7 @@ impl<S: Runtime> Reader for DelayedReader<S> {
     }
 }
 
-impl<S: Runtime, const N: usize> Runtime for BrokenLink<S, N> {
+impl<S: Runtime> Runtime for BrokenLink<S> {
     /// A listener, with the number of `accept` calls that still have to fail.
     type Listener = (S::Listener, AtomicU32);
     type Stream = (S::Stream, Duration);
@@ -182,10 +186,7 @@ impl<S: Runtime, const N: usize> Runtime for BrokenLink<S, N> {
         self.0.now() + SKIPPED.get()
     }
 
-    fn blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> impl Future<Output = io::Result<T>> + Send {
-        self.0.blocking(work)
+    fn run_blocking(&self, work: Work) -> impl Future<Output = io::Result<()>> + Send {
+        self.0.run_blocking(work)
     }
 }

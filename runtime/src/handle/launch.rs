@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use async_channel::{Receiver, Sender};
+use async_channel::Receiver;
 use quorate_core::balance::Viewpoint;
 use quorate_core::durable::segments::{Loaded, Writer};
 use quorate_core::node::ValidConfig;
@@ -29,6 +29,7 @@ use crate::node_context::{NodeContext, NodeContextParts};
 use crate::recorder;
 use crate::runtime::Runtime;
 use crate::services::Services;
+use crate::tasks::spawn_holding;
 use crate::wal_writer;
 use crate::yielding::yield_on_error;
 
@@ -237,7 +238,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let (recorder, recorder_finished) =
             recorder::launch(runtime, setup.recording, start, &context.recorder_token);
         let writing = wal_writer::write(runtime.clone(), setup.disk, records, mailbox);
-        spawn(runtime, writing, wal_writer_token);
+        spawn_holding(runtime, Box::pin(writing), wal_writer_token);
         let (found, resolver) = (setup.discovery, setup.resolver);
         let found = found.on_interface_of(listens_on, address);
         let own = (listens_on, address.port());
@@ -269,7 +270,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             _handles: handles_token,
         };
         let _only_once = self.inner.running.set(running);
-        spawn(runtime, driver.run(), finished_token);
+        spawn_holding(runtime, Box::pin(driver.run()), finished_token);
         has_started
     }
 }
@@ -303,20 +304,6 @@ async fn save_boot_when_voter<S: Runtime>(context: Arc<NodeContext<S>>, file: Pa
         // A home may be missing or read-only.
         tracing::debug!(%error, "cannot save the boot in the home directory");
     }
-}
-
-/// Runs a task; `token` is dropped when it ends.
-fn spawn<S: Runtime>(
-    runtime: &S,
-    task: impl Future<Output = ()> + Send + 'static,
-    token: Sender<Infallible>,
-) {
-    // Unboxed, the whole node is copied from one stack frame to the next and overflows the stack.
-    let task = Box::pin(task);
-    runtime.spawn(async move {
-        task.await;
-        drop(token);
-    });
 }
 
 /// Returns the address at which other nodes reach a listener. For a wildcard listener, that is the

@@ -8,7 +8,7 @@ use std::time::Duration;
 use madsim::net::{TcpListener, TcpStream};
 use madsim::time::Instant;
 use quorate_core::time::Time;
-use quorate_runtime::runtime::{Reader, Runtime, Writer};
+use quorate_runtime::runtime::{Reader, Runtime, Work, Writer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
 /// One node of a cluster, on madsim.
@@ -85,11 +85,9 @@ impl Runtime for MadsimRuntime {
     }
 
     /// Simulated work takes no time.
-    async fn blocking<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> io::Result<T> {
-        Ok(work())
+    async fn run_blocking(&self, work: Work) -> io::Result<()> {
+        work();
+        Ok(())
     }
 }
 

@@ -92,13 +92,13 @@ async fn latency_bandwidth_loss_and_quality_are_measured<S: Runtime>() {
 async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let one = start(test_cluster.node::<BrokenLink<S, 0>>(1, 3)).await;
+    let one = start(test_cluster.node::<BrokenLink<S>>(1, 3)).await;
     let two = start(test_cluster.node::<S>(2, 3)).await;
-    let three = start(test_cluster.node::<BrokenLink<S, 1>>(3, 3)).await;
+    let three = start(test_cluster.node::<BrokenLink<S>>(3, 3)).await;
     let addresses = [one.local_addr(), two.local_addr(), three.local_addr()];
     let [first, second, third] = addresses.map(|address| address.expect("it listens"));
-    let _cut = BrokenLink::<S, 0>::cut(third);
-    let _cut = BrokenLink::<S, 1>::cut(first);
+    let _cut = BrokenLink::<S>::cut(third);
+    let _cut = BrokenLink::<S>::cut(first);
     one.join_cluster(vec![second]).await.expect("it joins");
     three.join_cluster(vec![second]).await.expect("it joins");
     members(&one, 3).await;
@@ -150,14 +150,14 @@ async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>
 async fn host_traffic_uses_a_faster_relay_until_it_stops<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let one = start(test_cluster.node::<BrokenLink<S, 0>>(1, 3)).await;
+    let one = start(test_cluster.node::<BrokenLink<S>>(1, 3)).await;
     let two = start(test_cluster.node::<S>(2, 3)).await;
-    let three = start(test_cluster.node::<BrokenLink<S, 1>>(3, 3)).await;
+    let three = start(test_cluster.node::<BrokenLink<S>>(3, 3)).await;
     let addresses = [one.local_addr(), two.local_addr(), three.local_addr()];
     let [first, second, third] = addresses.map(|address| address.expect("it listens"));
     let late = Duration::from_millis(120);
-    let _slow = BrokenLink::<S, 0>::slow(third, late);
-    let _slow = BrokenLink::<S, 1>::slow(first, late);
+    let _slow = BrokenLink::<S>::slow(third, late);
+    let _slow = BrokenLink::<S>::slow(first, late);
     one.join_cluster(vec![second]).await.expect("it joins");
     three.join_cluster(vec![second]).await.expect("it joins");
     members(&one, 3).await;
@@ -270,15 +270,15 @@ async fn relay_ends_a_busy_connection_when_its_target_has_left() {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn relay_forwards_for_members_that_connect_from_another_address() {
-    type Broken<const N: usize> = BrokenLink<TokioRuntime, N>;
+    type Broken = BrokenLink<TokioRuntime>;
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
     let at = |last| ([127, 0, 0, last], 0).into();
     let one = start(cluster.node_at::<TokioRuntime>(at(2), 1, 1)).await;
-    let two = start(cluster.node_at::<Broken<0>>(at(3), 2, 1)).await;
-    let three = start(cluster.node_at::<Broken<1>>(at(4), 3, 1)).await;
+    let two = start(cluster.node_at::<Broken>(at(3), 2, 1)).await;
+    let three = start(cluster.node_at::<Broken>(at(4), 3, 1)).await;
     let [second, third] = [two.local_addr(), three.local_addr()].map(|it| it.expect("it listens"));
-    let _cut = (Broken::<0>::cut(third), Broken::<1>::cut(second));
+    let _cut = (Broken::cut(third), Broken::cut(second));
     one.add_node(NodeId(2), second).await.expect("it is added");
     one.add_node(NodeId(3), third).await.expect("it is added");
     link(&two, 3, |link| link.relay == Some(NodeId(1))).await;
@@ -296,7 +296,7 @@ on_both_runtimes!(
 async fn connections_reset_before_accept_do_not_delay_others() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let builder = test_cluster.node::<BrokenLink<TokioRuntime, 0>>(1, 1);
+    let builder = test_cluster.node::<BrokenLink<TokioRuntime>>(1, 1);
     abort_accepts(10_000);
     let node = start(builder.http(HttpConfig::at(([127, 0, 0, 1], 0).into()))).await;
     abort_accepts(0);

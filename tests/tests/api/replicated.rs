@@ -1410,7 +1410,7 @@ async fn remote<S: Runtime, M: StateMachine>(
 async fn remote_with_test_clock<M: StateMachine>(
     cluster: &TestCluster,
     address: SocketAddr,
-) -> RemoteState<BrokenLink<TokioRuntime, 0>, M> {
+) -> RemoteState<BrokenLink<TokioRuntime>, M> {
     let names = [format!("client-billing.{CLUSTER}.quorate")];
     let identity = cluster.authority.certificates_for(&names).identity();
     let client = Client::connect(&identity, [address]).await;
@@ -1498,9 +1498,7 @@ async fn slow_questions_are_answered_in_several_replies() {
     static ARRIVED: AtomicU64 = AtomicU64::new(0);
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let node = test_cluster
-        .started::<BrokenLink<TokioRuntime, 0>>(1, 1)
-        .await;
+    let node = test_cluster.started::<BrokenLink<TokioRuntime>>(1, 1).await;
     let state = node.replicated::<Counter>("c").await.expect("it runs");
     state.answer(|_, (): ()| {
         skip(Duration::from_millis(60));
@@ -2145,7 +2143,7 @@ async fn state_that_hangs_at_the_leader_is_reported_and_its_client_uses_another_
 
 #[tokio::test]
 async fn distant_client_of_a_busy_node_learns_that_its_command_had_no_effect() {
-    type Distant = BrokenLink<TokioRuntime, 0>;
+    type Distant = BrokenLink<TokioRuntime>;
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
     let builder = cluster.node::<TokioRuntime>(1, 3).configure(|config| {

@@ -668,19 +668,21 @@ async fn only_bridge_among_four_voters_does_not_restart() {
 
 /// Node 3 reaches the other voters only through node 2.
 async fn only_bridge_does_not_restart(voters: u64) {
-    type Cut<const N: usize> = BrokenLink<TokioRuntime, N>;
+    // Each side has a runtime of its own, so the nodes of a side still reach each other.
+    type Alone = BrokenLink<quorate_smol::SmolRuntime>;
+    type Others = BrokenLink<TokioRuntime>;
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     let (turns, turn) = async_channel::unbounded();
-    let three = start_among::<Cut<1>>(&test_cluster, (3, voters), Vec::new(), &turns).await;
+    let three = start_among::<Alone>(&test_cluster, (3, voters), Vec::new(), &turns).await;
     let mut seeds = Vec::from_iter(three.local_addr());
-    let _cut = Cut::<0>::cut(seeds[0]);
+    let _cut = Others::cut(seeds[0]);
     let mut others = Vec::new();
     for node in [1].into_iter().chain(4..=voters) {
-        let other = start_among::<Cut<0>>(&test_cluster, (node, voters), Vec::new(), &turns).await;
+        let other = start_among::<Others>(&test_cluster, (node, voters), Vec::new(), &turns).await;
         let address = other.local_addr().expect("it listens");
         seeds.push(address);
-        others.push((other, Cut::<1>::cut(address)));
+        others.push((other, Alone::cut(address)));
     }
     let two = start_among::<TokioRuntime>(&test_cluster, (2, voters), seeds, &turns).await;
     let mut events = two.subscribe_to_events();

@@ -539,7 +539,7 @@ async fn concurrent_sends_share_one_dial_and_its_result() {
 /// Only `A` runs on tokio, so all tasks there are its own.
 #[tokio::test]
 async fn node_that_stays_away_is_forgotten_and_can_return() {
-    type Dialer = BrokenLink<SmolRuntime, 0>;
+    type Dialer = BrokenLink<SmolRuntime>;
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
     let a = test_cluster.node::<TokioRuntime>(1, 1).configure(|config| {
