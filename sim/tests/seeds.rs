@@ -451,6 +451,21 @@ fn ignoring_a_removed_leader_in_a_later_term_is_no_violation() {
     assert_eq!(report.violation, None);
 }
 
+/// Asserts that a run violates nothing, and that it still contains the race that it was made for:
+/// these lines of the timeline, in this order.
+fn assert_survives(text: &str, seed: u64, race: &[&str]) {
+    let plan = Scenario::parse("race", text).expect("a scenario");
+    let report = des::run(
+        &plan.plan(seed).expect("a plan"),
+        Options { timeline: true },
+    );
+    assert_eq!(report.violation, None);
+    let mut lines = report.timeline.iter();
+    for expected in race {
+        assert!(lines.any(|it| it.contains(expected)), "no `{expected}`");
+    }
+}
+
 /// n2 votes for itself in term 2, which nobody hears of, and loses its disk. It is rebuilt in
 /// term 1, and then votes for n3 in term 2.
 #[test]
@@ -463,10 +478,13 @@ fn rebuilt_voter_may_vote_again_in_a_later_term() {
         at 381.25ms crash n2 wiped, restart after 14ms
         at 886ms crash leader at persist 1, restart after 2ms
         end at 4s";
-    let plan = Scenario::parse("old vote", text).unwrap();
-    let report = des::run(&plan.plan(995_000_727).unwrap(), Options::default());
-    assert_eq!(report.violation, None);
-    assert!(report.marks.has(Mark::Rebuilt));
+    let race = [
+        "n2  term 2 PreCandidate→Candidate",
+        "n2  is rebuilt",
+        "n2  term 1 Learner→Follower",
+        "n3  term 2 Candidate→Leader",
+    ];
+    assert_survives(text, 995_000_727, &race);
 }
 
 /// The leader n3 has not known n2 for 5 s, and moves its role. It hears of n2 before the commit.
@@ -481,10 +499,13 @@ fn role_may_move_from_an_unknown_holder_that_returns_meanwhile() {
         at 2.808s cut n2 -> all
         at 10393687.5us mend n1 n2 n3
         end at 13.626s";
-    let plan = Scenario::parse("unknown holder", text).unwrap();
-    let report = des::run(&plan.plan(12_338_001_013).unwrap(), Options::default());
-    assert_eq!(report.violation, None);
-    assert!(report.marks.has(Mark::RoleMoved));
+    let race = [
+        "n3  archive is held by n2#1",
+        "repair: mend",
+        "n3  sees n2#1 alive",
+        "n3  archive is held by n1",
+    ];
+    assert_survives(text, 12_338_001_013, &race);
 }
 
 /// After its pause, n1 has a connection in use and a spare one when it learns of n2's level.
