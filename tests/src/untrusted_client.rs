@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_runtime::core::time::Time;
 use quorate_runtime::core::transport::{Link, Output, Session};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::{
     ClientConfig, ClientConnection, DigitallySignedStruct, Error, SignatureScheme, StreamOwned,
 };
@@ -58,7 +58,7 @@ impl UntrustedClient {
         certificates: Option<&Certificates>,
         meanwhile: impl FnOnce(),
     ) -> io::Result<UntrustedClient> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = quorate_runtime::tls::provider();
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(io::Error::other)?
