@@ -3,8 +3,6 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use clap::ValueEnum;
-
 use crate::plan::Plan;
 use crate::scenario::{Limits, Scenario, ScenarioError, Seeds, nearest};
 use crate::swarm::Area;
@@ -55,7 +53,7 @@ impl ResolvedInput {
     fn swarm(what: &str) -> Option<ResolvedInput> {
         let focus = match what.strip_prefix(SWARM)? {
             "" => None,
-            rest => Some(Area::from_str(rest.strip_prefix(':')?, false).ok()?),
+            rest => Some(Area::find(rest.strip_prefix(':')?)?),
         };
         Some(ResolvedInput::Swarm(focus))
     }

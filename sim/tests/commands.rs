@@ -335,11 +335,11 @@ fn soak_writes_trace_hashes_and_two_processes_agree() {
 fn slowest_seed_of_a_focused_soak_can_be_run_alone() {
     let json = |args: &[&str]| serde_json::from_slice::<serde_json::Value>(&sim(args).stdout);
     let soak = json(&["soak", "--seeds", "3", "--focus", "disk", "--json"]).unwrap();
-    let slowest = |seed: u64| {
+    let first_write = |seed: u64| {
         let run = json(&["run", "swarm:disk", "--seed", &seed.to_string(), "--json"]).unwrap();
         (run["totals"]["progress_after_ns"].as_u64(), seed)
     };
-    let (after_ns, seed) = (0..3).map(slowest).max().unwrap();
+    let (after_ns, seed) = (0..3).map(first_write).max().unwrap();
     let expected = serde_json::json!({ "after_ns": after_ns, "seed": seed });
     assert_eq!(soak["slowest_progress"], expected);
     assert_eq!(code(&["run", "swarm:weather"]), Some(2));

@@ -123,8 +123,8 @@ impl Coordinator {
         }
     }
 
-    /// Retransmits what `node` has not answered. This goes through the timers, so that a flapping
-    /// connection cannot postpone [`VOTE_TIMEOUT`].
+    /// Retransmits what `node` has not answered. It fires the timers, because only they check
+    /// [`VOTE_TIMEOUT`]: sending directly would reset them with each flap of the connection.
     pub(super) fn on_connected(&mut self, cx: &mut Context, node: NodeId) {
         for (id, running) in &self.running {
             let participant = running.participants.get(&node);

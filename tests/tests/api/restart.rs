@@ -668,7 +668,7 @@ async fn only_bridge_among_four_voters_does_not_restart() {
 
 /// Node 3 reaches the other voters only through node 2.
 async fn only_bridge_does_not_restart(voters: u64) {
-    // Each side has a runtime of its own, so the nodes of a side still reach each other.
+    // A cut applies to all nodes of one runtime type. So node 3 needs another type than the others.
     type Alone = BrokenLink<quorate_smol::SmolRuntime>;
     type Others = BrokenLink<TokioRuntime>;
     let directory = tempfile::tempdir().expect("a directory");
