@@ -211,7 +211,18 @@ impl Reply {
         self.finish(Answered::body_of_reply(payload.as_ref(), report))
     }
 
-    /// Tells the requester why there is no reply.
+    /// Sends a reply which says that this host cannot serve, for example because its database is
+    /// down. The requester gets it like any other, but its router counts a failure and avoids this
+    /// node. A quick [`send`](Self::send) would attract more requests instead. Use `send` for an
+    /// error that every node would return, such as one of syntax.
+    ///
+    /// # Errors
+    /// As [`send`](Self::send).
+    pub fn send_failure(self, payload: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.refuse(&Answered::Failure(Payload::copy_from(payload.as_ref())))
+    }
+
+    /// Tells the requester why its request was not served.
     pub(crate) fn refuse(mut self, answered: &Answered) -> Result<(), Error> {
         self.finish(answered.to_body())
     }

@@ -20,6 +20,8 @@ use crate::inbox::usage::Charge;
 pub(crate) enum Answered {
     /// The reply, with the node's load report.
     Reply(Payload, Report),
+    /// The reply of a host that could not serve the request.
+    Failure(Payload),
     Busy,
     Unanswered,
     /// No answer came in time.
@@ -36,6 +38,7 @@ const REPLY: u8 = 0;
 const BUSY: u8 = 1;
 const UNANSWERED: u8 = 2;
 const FORBIDDEN: u8 = 3;
+const FAILURE: u8 = 4;
 
 impl Answered {
     pub(crate) fn to_body(&self) -> Vec<u8> {
@@ -47,6 +50,7 @@ impl Answered {
         };
         match self {
             Answered::Reply(payload, report) => Answered::body_of_reply(payload, *report),
+            Answered::Failure(payload) => with(FAILURE, payload),
             Answered::Forbidden(reason) => with(FORBIDDEN, reason.as_bytes()),
             Answered::Busy => vec![BUSY],
             // The requester detects a timeout by itself.
@@ -66,7 +70,7 @@ impl Answered {
     /// The result for the caller that asked `target`.
     pub(crate) fn into_result(self, target: NodeId, timeout: Duration) -> Result<Payload, Error> {
         match self {
-            Answered::Reply(reply, _) => Ok(reply),
+            Answered::Reply(reply, _) | Answered::Failure(reply) => Ok(reply),
             Answered::Busy => Err(Error::PeerBusy { target }),
             Answered::Unanswered => Err(Error::Unanswered { target }),
             Answered::Late => Err(Error::Timeout { target, timeout }),
@@ -88,6 +92,7 @@ impl Answered {
                 };
                 Answered::Reply(Payload::copy_from(payload), report)
             }
+            Some((&FAILURE, payload)) => Answered::Failure(Payload::copy_from(payload)),
             Some((&BUSY, _)) => Answered::Busy,
             Some((&FORBIDDEN, reason)) => {
                 Answered::Forbidden(String::from_utf8_lossy(reason).into_owned())
@@ -186,7 +191,9 @@ mod tests {
         };
         let reply = Answered::Reply(Payload::copy_from(b"yes"), report);
         let forbidden = Answered::Forbidden("no".into());
-        for answered in [reply, Answered::Busy, Answered::Unanswered, forbidden] {
+        let failure = Answered::Failure(Payload::copy_from(b"no"));
+        let short = [Answered::Busy, Answered::Unanswered];
+        for answered in [reply, failure, forbidden].into_iter().chain(short) {
             assert_eq!(Answered::from_body(&answered.to_body()), answered);
         }
         assert_eq!(Answered::from_body(&[]), Answered::Unanswered);

@@ -334,6 +334,30 @@ async fn request_with_a_zero_timeout_does_not_count_against_the_node() {
     node.shutdown().await;
 }
 
+#[tokio::test]
+async fn host_that_fails_at_once_is_avoided_and_its_replies_arrive() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<TokioRuntime>(&TestCluster::new(directory.path()), [("a", "fra"); 3]).await;
+    for manager in &all[..2] {
+        answer(manager, Duration::from_millis(2));
+    }
+    let messages = all[2].messages();
+    tokio::spawn(async move {
+        while let Some(message) = messages.next().await {
+            let reply = message.reply.expect("a request");
+            reply.send_failure(3_u64.to_le_bytes()).expect("connected");
+        }
+    });
+    // Each node gets its turn, so only an ejection ends the failures.
+    let set = all[0].set_routing_strategy(Strategy::RoundRobin);
+    set.expect("it runs");
+    let mut failures = 0;
+    for _ in 0..60 {
+        failures += u32::from(ask(&all[0], &Request::default()).await.expect("a reply") == 3);
+    }
+    assert_eq!(failures, 5);
+}
+
 async fn slow_node_is_relieved_and_a_dead_one_is_avoided<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = three::<S>(&TestCluster::new(directory.path()), [("a", "fra"); 3]).await;
