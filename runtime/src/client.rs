@@ -30,8 +30,9 @@ use crate::handle::traffic::send_all;
 use crate::holder::Name;
 use crate::identity::Identity;
 use crate::link::connecting::{self, Authenticated};
-use crate::link::external::{NO_NODE, TO_HOST, TO_NODE, TO_PAGE, TO_STATE};
+use crate::link::external::{NO_NODE, TO_ANY_HOST, TO_HOST, TO_NODE, TO_PAGE, TO_STATE};
 use crate::link::peer::Peer;
+use crate::link::requests::Answered;
 use crate::mailbox::{DriverEvent, MAILBOX};
 use crate::node_context::{NodeContext, NodeContextParts};
 use crate::peer_refusal::PeerRefusal;
@@ -60,6 +61,9 @@ const HEAD_START_DIVISOR: u32 = 10;
 /// next address. A silent address delays the next one by a tenth of `transport.idle_timeout`, 0.5 s
 /// by default. Clones share the connection; it ends with the last of them.
 ///
+/// A node that drains, leaves or is removed sends [requests](Self::request) elsewhere. Requests and
+/// messages then use a connection to the next node, while those under way finish at the old one.
+///
 /// A node that is cut off or removed still answers, but commits no proposal and confirms no read.
 /// When such calls have not succeeded for `transport.idle_timeout`, the next one first asks whether
 /// the node has a quorum. If not, a client with several addresses breaks the connection itself,
@@ -84,6 +88,17 @@ struct Inner<S: Runtime> {
     connecting: SingleFlight<(), Result<Arc<Peer>, Error>>,
     /// The start time of the first command that needs a quorum since the last success or check.
     waiting_since: Mutex<Option<Time>>,
+    host: Mutex<Host<S>>,
+}
+
+/// The choice of the node whose host gets requests and messages.
+struct Host<S: Runtime> {
+    /// `None` until a node has sent a request elsewhere.
+    client: Option<Client<S>>,
+    /// The next client, while it connects.
+    next: Option<Client<S>>,
+    /// No other node was found, so requests stay with this one until then.
+    stays_until: Time,
 }
 
 impl<S: Runtime> Clone for Client<S> {
@@ -199,6 +214,11 @@ impl<S: Runtime> Client<S> {
             last: Arc::default(),
             connecting: SingleFlight::new(),
             waiting_since: Mutex::default(),
+            host: Mutex::new(Host {
+                client: None,
+                next: None,
+                stays_until: Time::ZERO,
+            }),
         };
         Client {
             inner: Arc::new(inner),
@@ -208,6 +228,10 @@ impl<S: Runtime> Client<S> {
     /// Sends a request to the host of the connected node and waits for the reply. If the future is
     /// dropped, the request may still be executed.
     ///
+    /// If the node drains, leaves or is removed, its host does not get the request, and the client
+    /// moves to the next address. It spends at most half of the remaining time on each move. If it
+    /// finds no better node, it stays for `transport.idle_timeout`, and the host gets the request.
+    ///
     /// # Errors
     /// [`Error`]: not connected, forbidden, busy, unanswered, or no reply within `timeout`.
     pub async fn request(
@@ -215,7 +239,49 @@ impl<S: Runtime> Client<S> {
         payload: impl AsRef<[u8]> + Send + Sync,
         timeout: Duration,
     ) -> Result<Payload, Error> {
-        self.exchange(TO_HOST, payload.as_ref(), timeout).await
+        let (runtime, body) = (self.runtime(), payload.as_ref());
+        let deadline = runtime.now() + timeout;
+        let mut moves = 0;
+        loop {
+            let client = self.of_host();
+            let stays = runtime.now() < self.host().stays_until;
+            let to = if stays { TO_HOST } else { TO_ANY_HOST };
+            let (target, answered) = client.exchange_until(to, body, deadline, timeout).await?;
+            if stays || answered != Answered::Elsewhere {
+                return answered.into_result(target, timeout);
+            }
+            moves += 1;
+            let limit = deadline.since(runtime.now()) / 2;
+            if moves > self.address_count() || !self.move_from(&client, limit).await {
+                self.host().stays_until = runtime.now() + self.inner.context.transport.idle_timeout;
+            }
+        }
+    }
+
+    fn host(&self) -> MutexGuard<'_, Host<S>> {
+        let host = self.inner.host.lock();
+        host.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the client whose connection carries requests and messages.
+    fn of_host(&self) -> Self {
+        self.host().client.as_ref().unwrap_or(self).clone()
+    }
+
+    /// Replaces `old` once the next node is connected, unless another call has replaced it. Returns
+    /// false if no node answers within `limit`.
+    async fn move_from(&self, old: &Self, limit: Duration) -> bool {
+        let is_current = |host: &Host<S>| host.client.as_ref().unwrap_or(self).is_same(old);
+        let next = match &mut *self.host() {
+            host if is_current(host) => host.next.get_or_insert_with(|| old.of_next_node()).clone(),
+            _ => return true,
+        };
+        let connected = self.runtime().within(limit, next.connected()).await;
+        let (is_connected, mut host) = (matches!(connected, Some(Ok(_))), self.host());
+        if is_connected && is_current(&host) {
+            host.client = host.next.take();
+        }
+        is_connected
     }
 
     /// Sends a message to the host of the connected node. Returns when it is in that host's inbox.
@@ -225,7 +291,8 @@ impl<S: Runtime> Client<S> {
     /// [`Error`] when delivery fails. A node that forbids this client to send causes
     /// [`Error::Disconnected`].
     pub async fn send(&self, message: impl AsRef<[u8]> + Send + Sync) -> Result<(), Error> {
-        let peer = self.connected().await?;
+        let client = self.of_host();
+        let peer = client.connected().await?;
         yield_on_error::<S, _, _>(send_all(&peer, Priority::default(), &[message]).await).await
     }
 
@@ -494,8 +561,20 @@ impl<S: Runtime> Client<S> {
     }
 
     async fn exchange(&self, to: u8, body: &[u8], timeout: Duration) -> Result<Payload, Error> {
-        let (runtime, priority) = (&self.inner.context.runtime, Priority::default());
-        let deadline = runtime.now() + timeout;
+        let deadline = self.runtime().now() + timeout;
+        let (target, answered) = self.exchange_until(to, body, deadline, timeout).await?;
+        answered.into_result(target, timeout)
+    }
+
+    /// Returns the node that was asked, and its answer. Errors name `timeout`.
+    async fn exchange_until(
+        &self,
+        to: u8,
+        body: &[u8],
+        deadline: Time,
+        timeout: Duration,
+    ) -> Result<(NodeId, Answered), Error> {
+        let (runtime, priority) = (self.runtime(), Priority::default());
         let request = [&[to], body].concat();
         let sent = async {
             let peer = self.connected().await?;
@@ -516,11 +595,10 @@ impl<S: Runtime> Client<S> {
                 Error::NotConnected { tried }
             }
         };
-        let sent = runtime.within(timeout, sent).await;
+        let sent = runtime.within(deadline.since(runtime.now()), sent).await;
         let (target, mut call) = yield_on_error::<S, _, _>(sent.ok_or_else(late)?).await?;
         let answered = call.answer().await;
-        let answered = answered.ok_or(Error::Disconnected { target })?;
-        answered.into_result(target, timeout)
+        Ok((target, answered.ok_or(Error::Disconnected { target })?))
     }
 
     /// Returns the connected node. Connects first if necessary.

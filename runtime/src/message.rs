@@ -74,6 +74,8 @@ pub(crate) struct Serving {
     answered: Event,
     /// The node drains, and has answered the requests that it had when its handover ended.
     is_drained: AtomicBool,
+    /// The node drains, leaves or is no member any more, so its clients should use another.
+    is_going: AtomicBool,
     busy: AtomicU16,
     /// The rolling restart for which the node is about to stop, or 0. Further requests are refused,
     /// so that another node is asked.
@@ -103,6 +105,14 @@ impl Serving {
     /// Whether new requests are refused.
     pub(crate) fn is_over(&self) -> bool {
         self.stops_for.load(Ordering::SeqCst) != 0
+    }
+
+    pub(crate) fn set_going(&self, is_going: bool) {
+        self.is_going.store(is_going, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_going(&self) -> bool {
+        self.is_going.load(Ordering::SeqCst)
     }
 
     pub(crate) fn set_drained(&self, is_drained: bool) {

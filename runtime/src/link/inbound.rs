@@ -11,7 +11,7 @@ use quorate_core::time::Time;
 use quorate_core::transport::{CloseReason, Hello, Output, Priority, Traffic, TrafficOutput};
 use quorate_core::wire::{DecodeError, Message};
 
-use super::external::TO_HOST;
+use super::external::{TO_ANY_HOST, TO_HOST};
 use super::peer::streams::StreamId;
 use super::peer::{Peer, PeerState, Woken};
 use super::reassembly::{Chunk, InboundStream, Reassembly};
@@ -294,7 +294,9 @@ impl InboundContext<'_> {
     ) {
         let to_host = match (self.peer.external(), body.split_first()) {
             (None, _) => Some(body),
-            (Some(it), Some((&TO_HOST, body))) if it.forbidden.is_none() => Some(body),
+            (Some(it), _) if it.forbidden.is_some() => None,
+            (Some(_), Some((&TO_HOST, body))) => Some(body),
+            (Some(_), Some((&TO_ANY_HOST, body))) if !self.inbox.serving().is_going() => Some(body),
             (Some(_), _) => None,
         };
         let (peer, generation) = (self.peer.clone(), self.reassembly.generation);

@@ -22,6 +22,7 @@ use quorate_tests::proxy::Proxy;
 use quorate_tokio::{Certificate, TokioRuntime};
 
 use crate::refusals::refused;
+use crate::sessions::three;
 
 fn identity(test_cluster: &TestCluster, holder: &str) -> Identity {
     let names = [format!("{holder}.{CLUSTER}.quorate")];
@@ -546,4 +547,78 @@ async fn client_leaves_a_node_that_has_no_leader() {
     let both = zip(moves_on(propose), moves_on(Command::ConfirmRead));
     let answered = tokio::time::timeout(TIMEOUT, both).await;
     answered.expect("the other node answers");
+}
+
+/// Sends a request that one of `nodes` answers, and returns that node.
+async fn served_by(
+    client: &Client<TokioRuntime>,
+    nodes: &[ClusterNetworkManager<TokioRuntime>; 3],
+) -> NodeId {
+    let serve = async |node: &ClusterNetworkManager<TokioRuntime>| {
+        let request = node.messages().next().await.expect("it runs");
+        let reply = request.reply.expect("a request");
+        reply.send("done").expect("connected");
+        node.me().node
+    };
+    let served = or(serve(&nodes[0]), or(serve(&nodes[1]), serve(&nodes[2])));
+    let asked = client.request("work", TIMEOUT / 5);
+    zip(served, async { asked.await.expect("a reply") }).await.0
+}
+
+#[tokio::test]
+async fn client_moves_its_requests_off_a_node_that_drains_or_is_removed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (cluster, runtime) = (TestCluster::new(directory.path()), TokioRuntime::default());
+    let nodes: [_; 3] = three(&cluster).await.try_into().expect("three nodes");
+    let addresses = nodes.iter().flat_map(ClusterNetworkManager::local_addr);
+    let client = Client::connect(&identity(&cluster, "client-billing"), addresses).await;
+    let client = client.expect("its certificate is good");
+
+    let draining = async {
+        let earlier = nodes[0].messages().next().await.expect("it runs");
+        let meanwhile = async {
+            wait_for_status(&nodes[0], |_| nodes[0].is_draining().then_some(())).await;
+            assert_eq!(served_by(&client, &nodes).await, NodeId(2));
+            earlier.reply.expect("a request").send("late")
+        };
+        let (drained, replied) = zip(nodes[0].drain(TIMEOUT), meanwhile).await;
+        drained.and(replied).expect("it drains");
+    };
+    let (earlier, ()) = zip(client.request("earlier", TIMEOUT), draining).await;
+    assert_eq!(&*earlier.expect("the old connection stays"), b"late");
+    client.send("follows").await.expect("taken");
+    let messages = nodes[1].messages();
+    assert!(poll_once(messages.next()).await.is_some());
+
+    nodes[0].end_drain().await.expect("a quorum decides");
+    let removal = Proposal::ChangeVoters(VoterChange::remove(NodeId(2)));
+    let changed = nodes[2].propose(removal).await.expect("a quorum decides");
+    changed.outcome.expect("two voters remain");
+    nodes[2]
+        .remove_node(NodeId(2))
+        .await
+        .expect("it is removed");
+    let moved = async { while served_by(&client, &nodes).await != NodeId(3) {} };
+    with_timeout(&runtime, "the move", moved).await;
+}
+
+#[tokio::test]
+async fn client_stays_with_a_draining_node_if_it_finds_no_other() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let nodes: [_; 3] = three(&cluster).await.try_into().expect("three nodes");
+    let identity = identity(&cluster, "client-billing");
+    let silent = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
+    // The silent address delays the next one for longer than the test runs.
+    let transport = TransportConfig {
+        idle_timeout: TIMEOUT * 10,
+        ..TransportConfig::LAN
+    };
+    nodes[0].drain(TIMEOUT).await.expect("it drains");
+    for other in [None, silent.local_addr().ok()] {
+        let addresses = nodes[0].local_addr().into_iter().chain(other);
+        let client = Client::connect_with(&identity, addresses, transport.clone()).await;
+        let client = client.expect("its certificate is good");
+        assert_eq!(served_by(&client, &nodes).await, NodeId(1));
+    }
 }

@@ -10,7 +10,7 @@ use quorate_core::node::{Answer, Command};
 use quorate_core::payload::Payload;
 use quorate_core::wire::codec;
 
-use super::{Operation, TO_NODE, TO_PAGE, TO_STATE};
+use super::{Operation, TO_ANY_HOST, TO_NODE, TO_PAGE, TO_STATE};
 use crate::drain;
 use crate::holder::Holder;
 use crate::http;
@@ -59,6 +59,10 @@ pub(in crate::link) fn serve<S: Runtime>(
     if let Err(reason) = allowed {
         let _connection_gone = reply.refuse(&Answered::Forbidden(reason.to_string()));
         return context.refuse(connection.address(), reason);
+    }
+    if request.payload.first() == Some(&TO_ANY_HOST) {
+        let _connection_gone = reply.refuse(&Answered::Elsewhere);
+        return;
     }
     // The request is of a later version. Dropping the reply signals that there is no answer.
     let Some(asked) = asked else {
