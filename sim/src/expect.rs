@@ -82,6 +82,10 @@ words! {
         Deaths = "deaths",
         /// Sessions that a client found lost after one of its requests had been answered.
         SessionsLost = "sessions lost",
+        /// Requests in sessions that were saved, as far as their host has learned.
+        SessionsSaved = "sessions saved",
+        /// Transactions whose coordinator has reported a commit.
+        TransactionsCommitted = "transactions committed",
         /// Rolling restarts that ended with all their nodes restarted and healthy.
         RollingRestarts = "rolling restarts",
     }

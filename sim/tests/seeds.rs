@@ -546,6 +546,24 @@ fn sessions_outlive_single_restarts_during_a_pause_but_not_one_of_all_nodes() {
     );
 }
 
+/// Each count is taken before the retransmission timers of the first reset. Without the notice of a
+/// new connection, only about 430 transactions commit and 110 requests are saved.
+#[test]
+fn transactions_and_sessions_continue_over_each_new_connection() {
+    for workload in [
+        "network latency 20ms\ntransactions every 2ms\nevery 50ms from 300ms to 500ms reset all\n\
+         expect transactions committed >= 500 by 780ms",
+        "network latency 10ms\nsessions 60 every 5ms\nevery 25ms from 1550ms to 1750ms reset all\n\
+         expect sessions saved >= 135 by 2050ms",
+    ] {
+        let quiet = "clients none\nzombies none\nreaders none\nmessages none";
+        let text = format!("nodes 2\nvoters 1\n{quiet}\n{workload}");
+        let plan = Plan::from_text("resets", &text).expect("a plan");
+        let report = des::run(&plan, Options::default());
+        assert!(report.is_ok(), "{report:?}");
+    }
+}
+
 /// The learner n4 drains before anybody suspects n5.
 #[test]
 fn drain_loses_no_session_to_a_node_that_has_just_crashed() {

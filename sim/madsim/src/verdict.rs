@@ -277,6 +277,8 @@ fn check_expectations(plan: &Plan, cluster: &Cluster, acknowledged: u64, found: 
             | Count::Suspicions
             | Count::Deaths
             | Count::SessionsLost
+            | Count::SessionsSaved
+            | Count::TransactionsCommitted
             | Count::RollingRestarts => {
                 unreachable!("refused before the run")
             }

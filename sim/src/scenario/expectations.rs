@@ -14,7 +14,7 @@ use crate::span::Span;
 const CLAIMS: &str = "\
     leader no same new terms leaders acknowledged stale lost suspicions deaths gap alive \
     suspected dead left converged running down halted corrupt refused answered gone route \
-    sessions rolling";
+    sessions transactions rolling";
 /// The words that may follow a claim.
 const TAIL: &str = "within by until for since of everywhere somewhere on";
 
@@ -122,9 +122,13 @@ impl Draft {
             "leaders" => counted(Count::Leaders, clause)?,
             "suspicions" => counted(Count::Suspicions, clause)?,
             "deaths" => counted(Count::Deaths, clause)?,
-            "sessions" => {
-                clause.one_of("what to count", "lost")?;
-                counted(Count::SessionsLost, clause)?
+            "sessions" => match clause.one_of("what to count", "lost saved")? {
+                "lost" => counted(Count::SessionsLost, clause)?,
+                _ => counted(Count::SessionsSaved, clause)?,
+            },
+            "transactions" => {
+                clause.one_of("what to count", "committed")?;
+                counted(Count::TransactionsCommitted, clause)?
             }
             "rolling" => {
                 clause.one_of("what to count", "restarts")?;

@@ -253,6 +253,8 @@ impl Simulation {
             Count::Suspicions => seen(State::Suspect),
             Count::Deaths => seen(State::Dead),
             Count::SessionsLost => self.services.sessions_lost,
+            Count::SessionsSaved => self.services.sessions_saved,
+            Count::TransactionsCommitted => self.services.transactions_committed,
             Count::RollingRestarts => self.history.finished_restarts.len() as u64,
         }
     }

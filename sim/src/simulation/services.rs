@@ -153,6 +153,8 @@ pub(super) struct Services {
     proposed: BTreeMap<Ticket, TransactionCommand>,
     clients: Vec<Client>,
     pub(super) sessions_lost: u64,
+    pub(super) sessions_saved: u64,
+    pub(super) transactions_committed: u64,
     last: u64,
 }
 
@@ -169,6 +171,8 @@ impl Services {
             proposed: BTreeMap::new(),
             clients: (0..clients).map(|_| Client::default()).collect(),
             sessions_lost: 0,
+            sessions_saved: 0,
+            transactions_committed: 0,
             last: 0,
         }
     }
@@ -285,11 +289,9 @@ impl Simulation {
 
     /// Sends a message to the machines of another host. It may be lost; the machines retry.
     pub(super) fn send_service(&mut self, index: usize, other: usize, message: &Message) {
-        let Some((conn, end)) = self.carrier(index, other) else {
-            return;
-        };
         if let Some(process) = &mut self.hosts[index].process
             && let Some(traffic) = process.sessions.get_mut(other)
+            && traffic.is_connected()
         {
             let (now, body) = (process.clock.at(self.now), &mut self.scratch);
             body.clear();
@@ -301,7 +303,7 @@ impl Simulation {
             let message = Outgoing::Service { body };
             let _repeated_later = traffic.session.submit(now, priority, message);
         }
-        self.flush(conn, end);
+        self.flush_to(index, other);
     }
 
     pub(super) fn arm_services(&mut self, index: usize) -> Option<()> {
@@ -502,6 +504,7 @@ impl Simulation {
             Outcome::Unknown | Outcome::Busy => return,
         }
         let commits = matches!(outcome, Outcome::Committed);
+        self.services.transactions_committed += u64::from(commits);
         verify!(self: transfers_agree.replied(transfer, commits));
     }
 
@@ -915,6 +918,7 @@ impl Simulation {
                 let record = at.record.as_mut()?;
                 record.save(request, &bytes(request), &bytes(reply));
                 verify!(self: sessions_go_on.saved_for(client, at.holder));
+                self.services.sessions_saved += 1;
                 self.on_session_reply(client, request, reply);
             }
             sessions::Answer::Lost => {
