@@ -81,6 +81,28 @@ fn rejections(cluster: &Cluster, process: u64) -> Vec<Reason> {
     cluster.notices.iter().filter_map(of).collect()
 }
 
+/// Another thread may send as soon as it hears of the connection.
+#[test]
+fn connection_is_admitted_before_it_is_announced() {
+    let cluster = formed_cluster(2, 0);
+    let (mut node, link) = (cluster.node(1).clone(), LinkId(999));
+    let (now, mut actions) = (Time::from_millis(cluster.now), Vec::new());
+    let old = node.view().link(NodeId(2)).expect("they are connected");
+    node.step(now, Event::LinkDown { link: old }, &mut actions);
+    let arrival = Arrival {
+        link,
+        peer: cluster.node(2).view().me(),
+        process: 2,
+        address: address(2),
+        dialed: true,
+        relay: None,
+    };
+    node.step(now, Event::LinkUp(arrival), &mut actions);
+    let is_announced = |it: &Action| matches!(it, Action::Notify(Notice::LinkUp { .. }));
+    let announced = actions.iter().position(is_announced).expect("a notice");
+    assert!(actions[..announced].contains(&Action::Admit { link }));
+}
+
 #[test]
 fn removed_learner_is_rejected_until_it_is_admitted() {
     let mut cluster = formed_cluster(3, 1);

@@ -484,7 +484,7 @@ fn rebuilt_voter_may_vote_again_in_a_later_term() {
         "n2  term 1 Learner→Follower",
         "n3  term 2 Candidate→Leader",
     ];
-    assert_survives(text, 995_000_727, &race);
+    assert_survives(text, 189, &race);
 }
 
 /// The leader n3 has not known n2 for 5 s, and moves its role. It hears of n2 before the commit.

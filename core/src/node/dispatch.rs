@@ -583,6 +583,8 @@ impl Node {
             links::Output::Up(arrival) => {
                 let (peer, address, dialed) = (arrival.peer, arrival.address, arrival.dialed);
                 let relay = arrival.relay.map(|it| it.node);
+                // First, because another thread may send as soon as it gets the notice.
+                self.admit(peer.node);
                 self.notify(Notice::LinkUp { peer, address });
                 let up = membership::Input::LinkUp {
                     peer,

@@ -206,6 +206,7 @@ impl Node {
             }
         }
         self.dispatch(Work::Links(links::Input::Up(arrival)));
+        // A connection that causes no notice, such as a detour, is not admitted yet.
         self.admit(peer.node);
     }
 
