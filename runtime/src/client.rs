@@ -269,19 +269,23 @@ impl<S: Runtime> Client<S> {
     }
 
     /// Replaces `old` once the next node is connected, unless another call has replaced it. Returns
-    /// false if no node answers within `limit`.
+    /// false if no other node answers within `limit`.
     async fn move_from(&self, old: &Self, limit: Duration) -> bool {
         let is_current = |host: &Host<S>| host.client.as_ref().unwrap_or(self).is_same(old);
         let next = match &mut *self.host() {
             host if is_current(host) => host.next.get_or_insert_with(|| old.of_next_node()).clone(),
             _ => return true,
         };
-        let connected = self.runtime().within(limit, next.connected()).await;
-        let (is_connected, mut host) = (matches!(connected, Some(Ok(_))), self.host());
-        if is_connected && is_current(&host) {
-            host.client = host.next.take();
+        let Some(Ok(peer)) = self.runtime().within(limit, next.connected()).await else {
+            return false;
+        };
+        let (is_other, mut host) = (Some(peer.node()) != old.node(), self.host());
+        if is_current(&host)
+            && let Some(next) = host.next.take().filter(|_| is_other)
+        {
+            host.client = Some(next);
         }
-        is_connected
+        is_other
     }
 
     /// Sends a message to the host of the connected node. Returns when it is in that host's inbox.

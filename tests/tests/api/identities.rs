@@ -621,4 +621,11 @@ async fn client_stays_with_a_draining_node_if_it_finds_no_other() {
         let client = client.expect("its certificate is good");
         assert_eq!(served_by(&client, &nodes).await, NodeId(1));
     }
+    // All of its nodes drain, and each sends it to the other.
+    nodes[1].drain(TIMEOUT).await.expect("it drains");
+    let addresses = nodes[..2]
+        .iter()
+        .flat_map(ClusterNetworkManager::local_addr);
+    let client = Client::connect(&identity, addresses).await;
+    served_by(&client.expect("its certificate is good"), &nodes).await;
 }
