@@ -335,27 +335,24 @@ async fn request_with_a_zero_timeout_does_not_count_against_the_node() {
 }
 
 #[tokio::test]
-async fn host_that_fails_at_once_is_avoided_and_its_replies_arrive() {
+async fn failure_of_a_host_reaches_the_requester_and_counts_against_the_node() {
     let directory = tempfile::tempdir().expect("a directory");
-    let all = three::<TokioRuntime>(&TestCluster::new(directory.path()), [("a", "fra"); 3]).await;
-    for manager in &all[..2] {
-        answer(manager, Duration::from_millis(2));
-    }
-    let messages = all[2].messages();
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<TokioRuntime>(1, 1).await;
+    leader(&node).await;
+    let (messages, request) = (node.messages(), Request::default());
     tokio::spawn(async move {
         while let Some(message) = messages.next().await {
             let reply = message.reply.expect("a request");
-            reply.send_failure(3_u64.to_le_bytes()).expect("connected");
+            reply.send_failure(503_u64.to_le_bytes()).expect("sent");
         }
     });
-    // Each node gets its turn, so only an ejection ends the failures.
-    let set = all[0].set_routing_strategy(Strategy::RoundRobin);
-    set.expect("it runs");
-    let mut failures = 0;
-    for _ in 0..60 {
-        failures += u32::from(ask(&all[0], &Request::default()).await.expect("a reply") == 3);
+    for _ in 0..5 {
+        assert_eq!(ask(&node, &request).await, Ok(503));
     }
-    assert_eq!(failures, 5);
+    let picked = node.pick(&request).expect("one is there");
+    assert_eq!(picked.explain().chosen.verdict, Verdict::Ejected);
+    node.shutdown().await;
 }
 
 async fn slow_node_is_relieved_and_a_dead_one_is_avoided<S: Runtime>() {
