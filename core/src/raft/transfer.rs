@@ -223,7 +223,9 @@ impl Raft {
         if let Some(progress) = state.followers.get_mut(&transfer.to) {
             progress.transfers_timed_out += 1;
         }
-        state.transfer_after = now + self.jitter.extend(now, timeout, &self.config) * 2;
+        // A silent target has held up the proposals only briefly, and may answer next time.
+        let took = now.since(transfer.begun_at);
+        state.transfer_after = now + took.min(self.jitter.extend(now, timeout, &self.config)) * 2;
         transfer.report_end(Err(TransferRefused::TimedOut), &mut self.out);
         if transfer.why == TransferCause::DiskStalled {
             self.step_down(now, Cause::DiskStalled);

@@ -376,6 +376,24 @@ fn transfer_times_out_on_a_tick() {
     assert!(out.contains(&over) || raft.soft_state().role == Role::Follower);
 }
 
+/// n2 falls silent after one answer, as on a lossy link. Delays extend the timeout to 1.5 s.
+#[test]
+fn witness_pauses_twice_as_long_as_its_failed_transfer_took() {
+    let (mut raft, mut begun) = (leading(), alloc::vec::Vec::new());
+    let (now, delay) = (Time::from_millis(1000), Duration::from_millis(250));
+    raft.jitter.on_delay(now, delay);
+    do_step(&mut raft, 1000, Input::Witness);
+    let mut out = receive(&mut raft, 1000, 2, append_reply(1, 2, matched(1)));
+    for now in (1000..3000).step_by(10) {
+        out.extend(receive(&mut raft, now, 3, append_reply(1, 2, matched(1))));
+        out.extend(do_step(&mut raft, now, Input::Tick));
+        if (out.drain(..)).any(|it| matches!(it, Output::Note(Notice::TransferBegun { .. }))) {
+            begun.push(now);
+        }
+    }
+    assert_eq!(begun, [1050, 1950]);
+}
+
 #[test]
 fn distant_transfer_target_has_an_election_timeout_after_timeout_now() {
     let mut raft = leading();
