@@ -61,8 +61,9 @@ const HEAD_START_DIVISOR: u32 = 10;
 /// next address. A silent address delays the next one by a tenth of `transport.idle_timeout`, 0.5 s
 /// by default. Clones share the connection; it ends with the last of them.
 ///
-/// A node that drains, leaves or is removed sends [requests](Self::request) elsewhere. Requests and
-/// messages then use a connection to the next node, while those under way finish at the old one.
+/// A node that drains, leaves or is removed tells a [request](Self::request) to try another node.
+/// Requests and messages then use a connection to the next node, while those under way finish at
+/// the old one.
 ///
 /// A node that is cut off or removed still answers, but commits no proposal and confirms no read.
 /// When such calls have not succeeded for `transport.idle_timeout`, the next one first asks whether
@@ -88,12 +89,12 @@ struct Inner<S: Runtime> {
     connecting: SingleFlight<(), Result<Arc<Peer>, Error>>,
     /// The start time of the first command that needs a quorum since the last success or check.
     waiting_since: Mutex<Option<Time>>,
-    host: Mutex<Host<S>>,
+    host: Mutex<HostConnection<S>>,
 }
 
-/// The choice of the node whose host gets requests and messages.
-struct Host<S: Runtime> {
-    /// `None` until a node has sent a request elsewhere.
+/// The connection that carries requests and messages to a host.
+struct HostConnection<S: Runtime> {
+    /// `None` until the first move: the connection for commands carries them, too.
     client: Option<Client<S>>,
     /// The next client, while it connects.
     next: Option<Client<S>>,
@@ -214,7 +215,7 @@ impl<S: Runtime> Client<S> {
             last: Arc::default(),
             connecting: SingleFlight::new(),
             waiting_since: Mutex::default(),
-            host: Mutex::new(Host {
+            host: Mutex::new(HostConnection {
                 client: None,
                 next: None,
                 stays_until: Time::ZERO,
@@ -230,7 +231,8 @@ impl<S: Runtime> Client<S> {
     ///
     /// If the node drains, leaves or is removed, its host does not get the request, and the client
     /// moves to the next address. It spends at most half of the remaining time on each move. If it
-    /// finds no better node, it stays for `transport.idle_timeout`, and the host gets the request.
+    /// finds no node that accepts the request, it stops moving for `transport.idle_timeout`, and
+    /// the host of its present node gets the request.
     ///
     /// # Errors
     /// [`Error`]: not connected, forbidden, busy, unanswered, or no reply within `timeout`.
@@ -247,7 +249,7 @@ impl<S: Runtime> Client<S> {
             let stays = runtime.now() < self.host().stays_until;
             let to = if stays { TO_HOST } else { TO_ANY_HOST };
             let (target, answered) = client.exchange_until(to, body, deadline, timeout).await?;
-            if stays || answered != Answered::Elsewhere {
+            if stays || answered != Answered::TryAnother {
                 return answered.into_result(target, timeout);
             }
             moves += 1;
@@ -258,7 +260,7 @@ impl<S: Runtime> Client<S> {
         }
     }
 
-    fn host(&self) -> MutexGuard<'_, Host<S>> {
+    fn host(&self) -> MutexGuard<'_, HostConnection<S>> {
         let host = self.inner.host.lock();
         host.unwrap_or_else(PoisonError::into_inner)
     }
@@ -271,7 +273,8 @@ impl<S: Runtime> Client<S> {
     /// Replaces `old` once the next node is connected, unless another call has replaced it. Returns
     /// false if no other node answers within `limit`.
     async fn move_from(&self, old: &Self, limit: Duration) -> bool {
-        let is_current = |host: &Host<S>| host.client.as_ref().unwrap_or(self).is_same(old);
+        let is_current =
+            |host: &HostConnection<S>| host.client.as_ref().unwrap_or(self).is_same(old);
         let next = match &mut *self.host() {
             host if is_current(host) => host.next.get_or_insert_with(|| old.of_next_node()).clone(),
             _ => return true,
@@ -570,7 +573,7 @@ impl<S: Runtime> Client<S> {
         answered.into_result(target, timeout)
     }
 
-    /// Returns the node that was asked, and its answer. Errors name `timeout`.
+    /// Returns the node that was asked, and its answer. `timeout` is only for error messages.
     async fn exchange_until(
         &self,
         to: u8,

@@ -473,8 +473,8 @@ impl<S: Runtime> Driver<S> {
         let view = PublishedView::new(now, &node, before.as_deref());
         let is_known = before.is_some_and(|before| before.origin == view.origin);
         let learned = (!is_known).then_some(view.origin);
-        let is_going = view.is_draining || view.is_leaving || view.is_former_member();
-        self.parts.context.inbox.serving().set_going(is_going);
+        let redirects = view.is_draining || view.is_leaving || view.is_former_member();
+        self.parts.context.inbox.serving().set_redirects(redirects);
         self.parts.context.published.publish(view);
         if let Some(ours) = learned {
             let connections = self.connections.values();

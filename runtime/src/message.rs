@@ -75,7 +75,7 @@ pub(crate) struct Serving {
     /// The node drains, and has answered the requests that it had when its handover ended.
     is_drained: AtomicBool,
     /// The node drains, leaves or is no member any more, so its clients should use another.
-    is_going: AtomicBool,
+    redirects: AtomicBool,
     busy: AtomicU16,
     /// The rolling restart for which the node is about to stop, or 0. Further requests are refused,
     /// so that another node is asked.
@@ -107,12 +107,12 @@ impl Serving {
         self.stops_for.load(Ordering::SeqCst) != 0
     }
 
-    pub(crate) fn set_going(&self, is_going: bool) {
-        self.is_going.store(is_going, Ordering::SeqCst);
+    pub(crate) fn set_redirects(&self, redirects: bool) {
+        self.redirects.store(redirects, Ordering::SeqCst);
     }
 
-    pub(crate) fn is_going(&self) -> bool {
-        self.is_going.load(Ordering::SeqCst)
+    pub(crate) fn redirects(&self) -> bool {
+        self.redirects.load(Ordering::SeqCst)
     }
 
     pub(crate) fn set_drained(&self, is_drained: bool) {

@@ -31,7 +31,7 @@ pub(crate) const TO_NODE: u8 = 1;
 pub(crate) const TO_STATE: u8 = 2;
 /// First byte of a request for a page: a path follows.
 pub(crate) const TO_PAGE: u8 = 3;
-/// First byte of a request to the host, which a node that is going away sends elsewhere.
+/// Like [`TO_HOST`], but a node that drains, leaves or is removed answers "try another node".
 pub(crate) const TO_ANY_HOST: u8 = 4;
 /// The path of the node's recordings, which only operators get, over their own connection.
 pub(crate) const RECORDINGS: &str = "/recordings";

@@ -296,7 +296,9 @@ impl InboundContext<'_> {
             (None, _) => Some(body),
             (Some(it), _) if it.forbidden.is_some() => None,
             (Some(_), Some((&TO_HOST, body))) => Some(body),
-            (Some(_), Some((&TO_ANY_HOST, body))) if !self.inbox.serving().is_going() => Some(body),
+            (Some(_), Some((&TO_ANY_HOST, body))) if !self.inbox.serving().redirects() => {
+                Some(body)
+            }
             (Some(_), _) => None,
         };
         let (peer, generation) = (self.peer.clone(), self.reassembly.generation);

@@ -24,7 +24,7 @@ pub(crate) enum Answered {
     Failure(Payload),
     Busy,
     /// The client should ask another node. The host has not seen the request.
-    Elsewhere,
+    TryAnother,
     Unanswered,
     /// No answer came in time.
     Late,
@@ -41,7 +41,7 @@ const BUSY: u8 = 1;
 const UNANSWERED: u8 = 2;
 const FORBIDDEN: u8 = 3;
 const FAILURE: u8 = 4;
-const ELSEWHERE: u8 = 5;
+const TRY_ANOTHER: u8 = 5;
 
 impl Answered {
     pub(crate) fn to_body(&self) -> Vec<u8> {
@@ -56,7 +56,7 @@ impl Answered {
             Answered::Failure(payload) => with(FAILURE, payload),
             Answered::Forbidden(reason) => with(FORBIDDEN, reason.as_bytes()),
             Answered::Busy => vec![BUSY],
-            Answered::Elsewhere => vec![ELSEWHERE],
+            Answered::TryAnother => vec![TRY_ANOTHER],
             // The requester detects a timeout by itself.
             Answered::Unanswered | Answered::Late | Answered::Undelivered => vec![UNANSWERED],
         }
@@ -75,7 +75,7 @@ impl Answered {
     pub(crate) fn into_result(self, target: NodeId, timeout: Duration) -> Result<Payload, Error> {
         match self {
             Answered::Reply(reply, _) | Answered::Failure(reply) => Ok(reply),
-            Answered::Busy | Answered::Elsewhere => Err(Error::PeerBusy { target }),
+            Answered::Busy | Answered::TryAnother => Err(Error::PeerBusy { target }),
             Answered::Unanswered => Err(Error::Unanswered { target }),
             Answered::Late => Err(Error::Timeout { target, timeout }),
             Answered::Undelivered => Err(Error::Unreachable {
@@ -98,7 +98,7 @@ impl Answered {
             }
             Some((&FAILURE, payload)) => Answered::Failure(Payload::copy_from(payload)),
             Some((&BUSY, _)) => Answered::Busy,
-            Some((&ELSEWHERE, _)) => Answered::Elsewhere,
+            Some((&TRY_ANOTHER, _)) => Answered::TryAnother,
             Some((&FORBIDDEN, reason)) => {
                 Answered::Forbidden(String::from_utf8_lossy(reason).into_owned())
             }
@@ -197,7 +197,7 @@ mod tests {
         let reply = Answered::Reply(Payload::copy_from(b"yes"), report);
         let forbidden = Answered::Forbidden("no".into());
         let failure = Answered::Failure(Payload::copy_from(b"no"));
-        let short = [Answered::Busy, Answered::Elsewhere, Answered::Unanswered];
+        let short = [Answered::Busy, Answered::TryAnother, Answered::Unanswered];
         for answered in [reply, failure, forbidden].into_iter().chain(short) {
             assert_eq!(Answered::from_body(&answered.to_body()), answered);
         }

@@ -61,7 +61,7 @@ pub(in crate::link) fn serve<S: Runtime>(
         return context.refuse(connection.address(), reason);
     }
     if request.payload.first() == Some(&TO_ANY_HOST) {
-        let _connection_gone = reply.refuse(&Answered::Elsewhere);
+        let _connection_gone = reply.refuse(&Answered::TryAnother);
         return;
     }
     // The request is of a later version. Dropping the reply signals that there is no answer.
