@@ -7,10 +7,12 @@
 //! * I4: a disk is wiped only if the cluster is bootstrapped by agreement. Otherwise a wiped disk
 //!   voids the guarantees (`docs/scenarios.md`).
 
+use std::ops::RangeInclusive;
+
 use clap::ValueEnum;
 use quorate_core::seed::Random;
 
-use super::{ms, pick, small_count};
+use super::{ms, pick, small_count, us};
 use crate::plan::{
     Change, Crash, CrashPoint, DiskOutcome, Fault, NetworkLinks, NodeCommand, PartitionMember,
     Plan, RestartOptions, Who,
@@ -148,7 +150,7 @@ impl<'a> Chaos<'a> {
         for _ in 0..self.random.below(5) {
             let (at, lasts) = (self.random.below(300), self.random.within(50..=3_000));
             let links = self.links();
-            self.add_for(at, Fault::Cut(links), lasts);
+            self.plan.schedule_for(at, Fault::Cut(links), lasts);
         }
         let Some(who) = self.lose().filter(|_| self.random.chance(600)) else {
             return;
@@ -167,117 +169,105 @@ impl<'a> Chaos<'a> {
 
     /// Schedules a fault of this kind, if one is possible.
     pub(super) fn schedule(&mut self, kind: Kind, at: u64) {
-        match kind {
-            Kind::Cut => self.on_links(at, Fault::Cut),
-            Kind::CutAll => self.cut_all(at),
-            Kind::Partition => self.partition(at),
-            Kind::PartitionLeader => self.partition_leader(at),
-            Kind::HealAll => self.add(at, Fault::heal_all()),
-            Kind::Delay => self.delay(at),
-            Kind::Degrade => self.degrade(at),
-            Kind::HalfOpen => self.on_links(at, Fault::HalfOpen),
-            Kind::Reset => self.on_links(at, Fault::Reset),
-            Kind::Stall => {
-                let (links, lasts) = (self.links(), self.random.within(50..=4_000));
-                self.add_for(at, Fault::Stall(links), lasts);
-            }
-            Kind::Crash => self.crash(at, CrashPoint::Now, false),
+        // The fault, and if it ends by itself, the range of its duration in milliseconds.
+        let (fault, lasts) = match kind {
+            Kind::Cut => (Fault::Cut(self.links()), None),
+            Kind::CutAll => (self.cut_all(), None),
+            Kind::Partition => (self.partition(), None),
+            Kind::PartitionLeader => (self.partition_leader(), None),
+            Kind::HealAll => (Fault::heal_all(), None),
+            Kind::Delay => (self.delay(), Some(100..=3_000)),
+            Kind::Degrade => (
+                Fault::Network(self.links(), self.degradation()),
+                Some(300..=6_000),
+            ),
+            Kind::HalfOpen => (Fault::HalfOpen(self.links()), None),
+            Kind::Reset => (Fault::Reset(self.links()), None),
+            Kind::Stall => (Fault::Stall(self.links()), Some(50..=4_000)),
+            Kind::Crash => (self.crash(CrashPoint::Now, false), None),
             Kind::CrashAtPersist => {
                 let moment = CrashPoint::Persist(small_count(self.random));
-                self.crash(at, moment, false);
+                (self.crash(moment, false), None)
             }
             Kind::CrashAtVote => {
                 let moment = pick(&[CrashPoint::Vote(1), CrashPoint::VoteSent(1)], self.random);
-                self.crash(at, moment, false);
+                (self.crash(moment, false), None)
             }
             Kind::CrashAtSync => {
                 let moment = CrashPoint::Synced(small_count(self.random));
-                self.crash(at, moment, false);
+                (self.crash(moment, false), None)
             }
-            Kind::CrashSilently => self.crash(at, CrashPoint::Now, true),
-            Kind::Move => self.restart_at_new_address(at),
-            Kind::Pause => {
-                let (who, lasts) = (self.who(), self.random.within(20..=4_000));
-                self.add_for(at, Fault::Pause(who), lasts);
+            Kind::CrashSilently => (self.crash(CrashPoint::Now, true), None),
+            Kind::Pause => (Fault::Pause(self.who()), Some(20..=4_000)),
+            Kind::SlowCpu => {
+                // Sometimes too slow to keep up with its events.
+                let step = us(self.random.within(50..=20_000));
+                (Fault::SlowCpu(self.who(), step), Some(300..=5_000))
             }
-            Kind::SlowCpu => self.slow_cpu(at),
-            Kind::Drift => self.drift(at),
-            Kind::Jump => {
-                let (who, ahead) = (self.who(), ms(self.random.within(10..=5_000)));
-                self.add(at, Fault::Jump(who, ahead));
+            Kind::Drift => {
+                let ppm = self.random.within(20..=DRIFT_PPM_MAX).cast_signed();
+                let sign = pick(&[1, -1], self.random);
+                (Fault::Drift(self.who(), sign * ppm), None)
             }
-            Kind::SlowDisk => self.slow_disk(at),
-            Kind::StallDisk => self.stall_disk(at),
-            Kind::FailDisk => self.fail_disk(at),
-            Kind::FlipBit => self.flip_bit(at),
-            Kind::Rebuild => self.rebuild(at),
-            Kind::Join => self.join(at),
-            Kind::Leave => self.leave(at),
+            Kind::Jump => (Fault::Jump(self.who(), self.span(10..=5_000)), None),
+            Kind::SlowDisk => (
+                Fault::SlowDisk(self.who(), self.span(5..=900)),
+                Some(500..=4_000),
+            ),
             Kind::Transfer => {
                 let to = self.random.chance(600).then(|| self.number());
-                self.add(at, Fault::Ask(Who::LEADER, NodeCommand::Transfer(to)));
+                (Fault::Ask(Who::LEADER, NodeCommand::Transfer(to)), None)
             }
             Kind::Voters => {
                 let changes = [NodeCommand::AddVoter, NodeCommand::RemoveVoter];
                 let change = pick(&changes, self.random)(self.number());
-                self.add(at, Fault::Ask(Who::LEADER, change));
+                (Fault::Ask(Who::LEADER, change), None)
             }
-            Kind::Ask => {
-                let (mut who, mut command) = (self.who(), self.command());
-                let over = at + self.present.len() as u64 * RESTART_MS;
-                if self.random.chance(150) && over < self.faults_end_ms {
-                    (who, command) = (Who::LEADER, NodeCommand::RollingRestart);
-                }
-                self.add(at, Fault::Ask(who, command));
-            }
+            Kind::Ask => (self.ask(at), None),
+            // These schedule several faults, or none.
+            Kind::StallDisk => return self.stall_disk(at),
+            Kind::Move => return self.restart_at_new_address(at),
+            Kind::FailDisk => return self.fail_disk(at),
+            Kind::FlipBit => return self.flip_bit(at),
+            Kind::Rebuild => return self.rebuild(at),
+            Kind::Join => return self.join(at),
+            Kind::Leave => return self.leave(at),
+        };
+        match lasts {
+            Some(lasts) => self.add_for(at, fault, lasts),
+            None => self.add(at, fault),
         }
     }
 
-    fn on_links(&mut self, at: u64, fault: fn(NetworkLinks) -> Fault) {
-        let links = self.links();
-        self.add(at, fault(links));
-    }
-
-    fn cut_all(&mut self, at: u64) {
+    fn cut_all(&mut self) -> Fault {
         let mut links = NetworkLinks::one_way(vec![self.who()], Vec::new());
         if self.random.chance(500) {
             std::mem::swap(&mut links.from, &mut links.to);
         }
-        self.add(at, Fault::Cut(links));
+        Fault::Cut(links)
     }
 
-    fn partition(&mut self, at: u64) {
+    fn partition(&mut self) -> Fault {
         let mut all = self.present.clone();
         self.random.shuffle(&mut all);
         let right = all.split_off(self.random.index(all.len() + 1));
         let member = |node| PartitionMember::One(Who::Node(node));
         let group = |side: Vec<u64>| side.into_iter().map(member).collect();
-        self.add(at, Fault::Partition(vec![group(all), group(right)]));
+        Fault::Partition(vec![group(all), group(right)])
     }
 
-    fn partition_leader(&mut self, at: u64) {
-        let with = self.random.index(self.present.len());
+    fn partition_leader(&mut self) -> Fault {
+        let others = PartitionMember::Others(self.random.index(self.present.len()));
         let leader = PartitionMember::One(Who::LEADER);
-        let groups = vec![
-            vec![leader, PartitionMember::Others(with)],
-            vec![PartitionMember::Rest],
-        ];
-        self.add(at, Fault::Partition(groups));
+        Fault::Partition(vec![vec![leader, others], vec![PartitionMember::Rest]])
     }
 
-    fn delay(&mut self, at: u64) {
+    fn delay(&mut self) -> Fault {
         let change = Change {
-            delay: Some(ms(self.random.within(5..=200))),
+            delay: Some(self.span(5..=200)),
             ..Change::default()
         };
-        let lasts = self.random.within(100..=3_000);
-        self.add_for(at, Fault::Network(NetworkLinks::default(), change), lasts);
-    }
-
-    fn degrade(&mut self, at: u64) {
-        let (links, change) = (self.links(), self.degradation());
-        let lasts = self.random.within(300..=6_000);
-        self.add_for(at, Fault::Network(links, change), lasts);
+        Fault::Network(NetworkLinks::default(), change)
     }
 
     /// From one node to another or to all, and perhaps back.
@@ -309,7 +299,7 @@ impl<'a> Chaos<'a> {
         change
     }
 
-    fn crash(&mut self, at: u64, moment: CrashPoint, silent: bool) {
+    fn crash(&mut self, moment: CrashPoint, silent: bool) -> Fault {
         // A process that restarts at once rejoins the election that it was part of.
         let restart = match self.random.below(3) {
             0 => self.random.within(1..=100),
@@ -328,7 +318,7 @@ impl<'a> Chaos<'a> {
             silent,
             restart: Some(ms(restart)),
         };
-        self.add(at, Fault::Crash(who, crash));
+        Fault::Crash(who, crash)
     }
 
     fn restart_at_new_address(&mut self, at: u64) {
@@ -341,37 +331,15 @@ impl<'a> Chaos<'a> {
         self.add(at + away, Fault::Restart(Some(who), moved));
     }
 
-    fn slow_cpu(&mut self, at: u64) {
-        // Sometimes too slow to keep up with its events.
-        let step = Span::from_us(self.random.within(50..=20_000));
-        let (who, lasts) = (self.who(), self.random.within(300..=5_000));
-        self.add_for(at, Fault::SlowCpu(who, step), lasts);
-    }
-
-    fn drift(&mut self, at: u64) {
-        let ppm = self.random.within(20..=DRIFT_PPM_MAX).cast_signed();
-        let sign = pick(&[1, -1], self.random);
-        let who = self.who();
-        self.add(at, Fault::Drift(who, sign * ppm));
-    }
-
-    fn slow_disk(&mut self, at: u64) {
-        let (who, sync) = (self.who(), ms(self.random.within(5..=900)));
-        let lasts = self.random.within(500..=4_000);
-        self.add_for(at, Fault::SlowDisk(who, sync), lasts);
-    }
-
     /// Stalls a disk. Sometimes it is the leader's, and a possible transfer target is paused.
     fn stall_disk(&mut self, at: u64) {
         if self.random.chance(700) {
-            let (who, lasts) = (self.who(), self.random.within(100..=6_000));
-            return self.add_for(at, Fault::StallDisk(who), lasts);
+            let who = self.who();
+            return self.add_for(at, Fault::StallDisk(who), 100..=6_000);
         }
-        let lasts = self.random.within(1_500..=6_000);
-        self.add_for(at, Fault::StallDisk(Who::LEADER), lasts);
+        self.add_for(at, Fault::StallDisk(Who::LEADER), 1_500..=6_000);
         let (target, by_transfer) = (self.node(), at + self.random.within(400..=700));
-        let lasts = self.random.within(300..=1_500);
-        self.add_for(by_transfer, Fault::Pause(target), lasts);
+        self.add_for(by_transfer, Fault::Pause(target), 300..=1_500);
     }
 
     fn fail_disk(&mut self, at: u64) {
@@ -443,6 +411,16 @@ impl<'a> Chaos<'a> {
         }
     }
 
+    /// A command to some node, or a rolling restart if there is time for one.
+    fn ask(&mut self, at: u64) -> Fault {
+        let (who, command) = (self.who(), self.command());
+        let over = at + self.present.len() as u64 * RESTART_MS;
+        match self.random.chance(150) && over < self.faults_end_ms {
+            true => Fault::Ask(Who::LEADER, NodeCommand::RollingRestart),
+            false => Fault::Ask(who, command),
+        }
+    }
+
     /// Picks a role, and sometimes a guess at its epoch.
     fn placement(&mut self) -> (String, Option<u64>) {
         let role = pick(&["archive", PRIMARY, EXCLUSIVE], self.random).to_string();
@@ -489,6 +467,10 @@ impl<'a> Chaos<'a> {
         pick(&self.present, self.random)
     }
 
+    fn span(&mut self, millis: RangeInclusive<u64>) -> Span {
+        ms(self.random.within(millis))
+    }
+
     /// Picks a node to lose permanently, if the plan can afford to lose another.
     fn lose(&mut self) -> Option<Who> {
         self.losses_left = self.losses_left.checked_sub(1)?;
@@ -501,8 +483,9 @@ impl<'a> Chaos<'a> {
         self.plan.schedule(at.min(self.faults_end_ms), fault);
     }
 
-    fn add_for(&mut self, at: u64, fault: Fault, lasts: u64) {
-        let at = at.min(self.faults_end_ms);
+    /// Adds a fault with a duration from this range.
+    fn add_for(&mut self, at: u64, fault: Fault, lasts_ms: RangeInclusive<u64>) {
+        let (at, lasts) = (at.min(self.faults_end_ms), self.random.within(lasts_ms));
         self.plan.schedule_for(at, fault, lasts);
     }
 }
