@@ -57,16 +57,11 @@ pub fn line(at_ns: u64, at: Option<NodeId>, words: &str) -> String {
 pub fn trace_event(this: &TraceEvent) -> String {
     match &this.what {
         What::Step(step) => event(&step.event, step.due, this.peer),
-        What::FaultInjected {
-            scheduled,
-            hits,
-            remark,
-            ..
-        } => {
-            let words = format!("{}: {}", kind(&scheduled.fault), fault(scheduled, hits));
-            match remark {
-                Some(remark) => format!("{words} ({remark})"),
-                None => words,
+        What::FaultInjected(it) => {
+            let (kind, fault) = (kind(&it.scheduled.fault), fault(&it.scheduled, &it.hits));
+            match &it.remark {
+                Some(remark) => format!("{kind}: {fault} ({remark})"),
+                None => format!("{kind}: {fault}"),
             }
         }
         What::Started { boot, .. } => format!("process starts, boot {boot}"),

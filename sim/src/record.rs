@@ -39,17 +39,7 @@ pub enum What {
     /// A node was stepped.
     Step(Step),
     /// A fault of the plan was injected.
-    FaultInjected {
-        /// Its index in the plan's faults.
-        index: usize,
-        /// The fault.
-        scheduled: ScheduledFault,
-        /// The nodes that it named, with roles resolved. Empty if it concerns all nodes, or if no
-        /// node had the role.
-        hits: Vec<NodeId>,
-        /// Why it does not have its usual effect: its node has not started, or the host refuses.
-        remark: Option<String>,
-    },
+    FaultInjected(InjectedFault),
     /// A process was started.
     Started {
         /// Its boot.
@@ -82,6 +72,18 @@ impl What {
         use recording::End::{Behind, Full, TooLong};
         matches!(self, What::Ended(Tail::Ended(Full | Behind | TooLong)))
     }
+}
+
+/// A fault of the plan, as it was injected.
+#[derive(Clone, Debug)]
+pub struct InjectedFault {
+    /// The fault.
+    pub scheduled: ScheduledFault,
+    /// The nodes that it named, with roles resolved. Empty if it concerns all nodes, or if no node
+    /// had the role.
+    pub hits: Vec<NodeId>,
+    /// Why it does not have its usual effect: its node has not started, or the host refuses.
+    pub remark: Option<String>,
 }
 
 /// One event of a run.
@@ -296,16 +298,12 @@ impl Record {
         let number = self.all.len();
         let known = |of: &BTreeMap<NodeId, usize>| node.and_then(|node| of.get(&node).copied());
         let cause = match &what {
-            What::FaultInjected {
-                scheduled, hits, ..
-            } => {
-                if let (Fault::Crash(..) | Fault::FailDisk(_), Some(who)) =
-                    (&scheduled.fault, hits.first())
-                {
-                    self.pending_crashes.insert(*who, number);
-                }
-                if let (Fault::Pause(_), Some(who)) = (&scheduled.fault, hits.first()) {
-                    self.ended.insert(*who, number);
+            What::FaultInjected(injected) => {
+                let hit = injected.hits.first().map(|who| (*who, number));
+                if let Fault::Crash(..) | Fault::FailDisk(_) = injected.scheduled.fault {
+                    self.pending_crashes.extend(hit);
+                } else if let Fault::Pause(_) = injected.scheduled.fault {
+                    self.ended.extend(hit);
                 }
                 None
             }
@@ -345,11 +343,6 @@ impl Record {
         if let Some(sent) = self.sent.get_mut(&(end.0, end.1, digest(message))) {
             sent.pop_back();
         }
-    }
-
-    /// Records that a link was cut or opened.
-    pub fn network_link(&mut self, network_link: NetworkLink) {
-        self.links.push(network_link);
     }
 
     /// Records the condition of a node's machine, if it has changed.

@@ -260,13 +260,8 @@ impl<'a> Explanation<'a> {
         };
         let is_asked = self.record.all[begun].event().is_some();
         self.add(begun, if is_asked { "command" } else { "process" });
-        let hits_it = |it: &TraceEvent| {
-            let What::FaultInjected { hits, .. } = &it.what else {
-                return false;
-            };
-            hits == &[node]
-        };
-        let scheduled = self.last(begun, hits_it);
+        let hits_it = |it: &What| matches!(it, What::FaultInjected(it) if it.hits == [node]);
+        let scheduled = self.last(begun, |it| hits_it(&it.what));
         self.add(scheduled, if is_asked { "command" } else { "fault" });
         let hands_over = |it: &Notice| matches!(it, Notice::Voters(_) | Notice::Raft(_));
         for (number, this) in self.between(begun, origin + 1) {
@@ -506,17 +501,14 @@ impl<'a> Explanation<'a> {
     /// instant fault, such as a reset, is in force only at its moment.
     fn add_faults(&mut self, since: usize, until: usize, nodes: [NodeId; 2]) {
         let from_ns = self.record.all[since].at_ns;
-        let is_planned = |it: &What| matches!(it, What::FaultInjected { .. } | What::Healed);
+        let is_planned = |it: &What| matches!(it, What::FaultInjected(_) | What::Healed);
         let events = self.between(0, until + 1);
         let planned: Vec<_> = events.filter(|(_, it)| is_planned(&it.what)).collect();
         for (index, (number, this)) in planned.iter().enumerate() {
-            let What::FaultInjected {
-                scheduled, hits, ..
-            } = &this.what
-            else {
+            let What::FaultInjected(injected) = &this.what else {
                 continue;
             };
-            let fault = &scheduled.fault;
+            let (fault, hits) = (&injected.scheduled.fault, &injected.hits);
             // A crash is shown as the cause of the end of its process.
             if fault.is_benign() || matches!(fault, Fault::Crash(..)) {
                 continue;
@@ -524,7 +516,7 @@ impl<'a> Explanation<'a> {
             let concerns_all = hits.is_empty() || matches!(fault, Fault::Partition(_));
             let lasts = match fault.lasting() == Lasting::Never {
                 true => 0,
-                false => scheduled.lasts.map_or(u64::MAX, |lasts| lasts.ns()),
+                false => injected.scheduled.lasts.map_or(u64::MAX, |it| it.ns()),
             };
             let mut later = planned[index + 1..].iter();
             let is_over = this.at_ns.saturating_add(lasts) < from_ns
@@ -539,18 +531,15 @@ impl<'a> Explanation<'a> {
 /// Whether a later event certainly ends a fault that hit these nodes. A repair of single links may
 /// not.
 fn is_ended_by(fault: &Fault, hit: &[NodeId], later: &What) -> bool {
-    let What::FaultInjected {
-        scheduled, hits, ..
-    } = later
-    else {
+    let What::FaultInjected(later) = later else {
         return matches!(later, What::Healed);
     };
-    let is_mended = !hit.is_empty() && hit.iter().all(|it| hits.contains(it));
-    match (fault, &scheduled.fault) {
+    let is_mended = !hit.is_empty() && hit.iter().all(|it| later.hits.contains(it));
+    match (fault, &later.scheduled.fault) {
         (Fault::Cut(_) | Fault::Partition(_), Fault::Partition(_)) => true,
         (Fault::Cut(_) | Fault::Partition(_), Fault::Heal(links))
         | (Fault::Network(..), Fault::Calm(links)) => *links == NetworkLinks::default(),
-        (Fault::Pause(_), Fault::Resume(_)) => hit == hits,
+        (Fault::Pause(_), Fault::Resume(_)) => hit == later.hits,
         (Fault::Cut(links) | Fault::Network(links, _), Fault::Mend(_)) => {
             is_mended && !links.from.is_empty() && !links.to.is_empty()
         }

@@ -70,7 +70,7 @@ fn recorded_boots(record: &Record, skew: impl Fn(NodeId) -> i64) -> BTreeMap<Pee
                 running.remove(&node);
             }
             What::Ended(_)
-            | What::FaultInjected { .. }
+            | What::FaultInjected(_)
             | What::Paused(_)
             | What::Resumed
             | What::Healed
@@ -410,7 +410,7 @@ fn bad_recording_is_reported_with_its_file_and_position() {
             What::Crashed { .. } | What::Stopped(_) => break,
             What::Started { .. }
             | What::Ended(_)
-            | What::FaultInjected { .. }
+            | What::FaultInjected(_)
             | What::Paused(_)
             | What::Resumed
             | What::Healed

@@ -82,7 +82,7 @@ impl<'a> ReplayedNodes<'a> {
             What::Crashed { .. } | What::Stopped(_) | What::Ended(_) => {
                 self.running.remove(&node);
             }
-            What::FaultInjected { .. }
+            What::FaultInjected(_)
             | What::Paused(_)
             | What::Resumed
             | What::Healed

@@ -5,7 +5,7 @@ use quorate_core::id::NodeId;
 use super::Simulation;
 use super::host::Condition;
 use crate::plan::Fault;
-use crate::record::{MachineCondition, NetworkLink, Record, What};
+use crate::record::{InjectedFault, MachineCondition, NetworkLink, Record, What};
 
 impl Simulation {
     /// Starts recording.
@@ -44,7 +44,7 @@ impl Simulation {
             let (from, to) = (pair / nodes, pair % nodes);
             let is_cut = self.network.is_cut(from, to);
             if std::mem::replace(seen, is_cut) != is_cut {
-                record.network_link(NetworkLink {
+                record.links.push(NetworkLink {
                     at_ns: self.now,
                     from: self.hosts[from].id,
                     to: self.hosts[to].id,
@@ -81,12 +81,11 @@ impl Simulation {
             (Fault::Ask(..), []) => Some("there is no such node now".to_string()),
             _ => None,
         };
-        let injected = What::FaultInjected {
-            index,
+        let injected = InjectedFault {
             scheduled,
             hits,
             remark,
         };
-        self.note(None, injected);
+        self.note(None, What::FaultInjected(injected));
     }
 }

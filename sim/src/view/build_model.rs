@@ -108,7 +108,7 @@ impl ModelBuilder {
             What::Crashed { .. } | What::Ended(Tail::Cut { .. }) => Some("crash"),
             What::Stopped(_) | What::Ended(Tail::Ended(_)) => Some("stop"),
             What::Resumed => Some("resume"),
-            What::FaultInjected { .. } | What::Paused(_) | What::Healed | What::Violated(_) => None,
+            What::FaultInjected(_) | What::Paused(_) | What::Healed | What::Violated(_) => None,
         };
         if let Some(kind) = kind {
             self.mark(this.at_ns, lane, kind, formatting::trace_event(this));
@@ -118,15 +118,17 @@ impl ModelBuilder {
 
     fn on_simulation_event(&mut self, this: &TraceEvent) {
         // The caption shows a violation, so it needs no event.
-        if let What::FaultInjected {
-            scheduled, hits, ..
-        } = &this.what
-        {
-            let kind = match scheduled.fault.is_benign() {
+        if let What::FaultInjected(injected) = &this.what {
+            let kind = match injected.scheduled.fault.is_benign() {
                 true => "heal",
                 false => "fault",
             };
-            self.mark(this.at_ns, 0, kind, formatting::fault(scheduled, hits));
+            self.mark(
+                this.at_ns,
+                0,
+                kind,
+                formatting::fault(&injected.scheduled, &injected.hits),
+            );
         } else if let What::Healed = this.what {
             self.mark(this.at_ns, 0, "heal", formatting::trace_event(this));
         }
@@ -495,7 +497,7 @@ mod tests {
     fn pauses_and_cuts_are_recorded_with_their_lane() {
         let mut record = pair();
         let (at_ns, from, to) = (5_000, NodeId(2), NodeId(1));
-        record.network_link(NetworkLink {
+        record.links.push(NetworkLink {
             at_ns,
             from,
             to,
