@@ -62,7 +62,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::des::{self, Options};
 use crate::input_resolution::ResolvedInput;
-use crate::mutants;
 use crate::plan::Plan;
 use crate::report::Report;
 use crate::swarm;
@@ -134,11 +133,7 @@ pub fn run<M: Simulated>(
 ) -> Result<Report, Failure> {
     let input = ResolvedInput::find(scenario).unwrap_or_else(|error| panic!("{error}"));
     let begin = StateFactory::with(begin);
-    let plan = |seed| {
-        let plan = input.plan(seed).unwrap_or_else(|error| panic!("{error}"));
-        mutants::check(plan.mutant.as_deref()).unwrap_or_else(|error| panic!("{error}"));
-        plan
-    };
+    let plan = |seed| input.plan(seed).unwrap_or_else(|error| panic!("{error}"));
     let seeds = input.seeds();
     for seed in seeds.first..seeds.last {
         check_plan(&plan(seed), &begin)?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::plan::Plan;
 use crate::scenario::{Limits, Scenario, ScenarioError, Seeds, nearest};
 use crate::swarm::Area;
-use crate::{scenarios, swarm};
+use crate::{mutants, scenarios, swarm};
 
 /// The argument that selects random plans instead of a scenario.
 pub const SWARM: &str = "swarm";
@@ -70,12 +70,14 @@ impl ResolvedInput {
     /// Its plan under a seed.
     ///
     /// # Errors
-    /// The values drawn for this seed make the scenario inconsistent.
+    /// The values drawn for this seed make the scenario inconsistent, or this build lacks its
+    /// mutant.
     pub fn plan(&self, seed: u64) -> Result<Plan, ScenarioError> {
         match self {
             ResolvedInput::Swarm(focus) => Ok(swarm::expand_for(seed, *focus)),
             ResolvedInput::Text(scenario) => {
                 let mut plan = scenario.plan(seed)?;
+                mutants::check(plan.mutant.as_deref()).map_err(ScenarioError::UnknownMutant)?;
                 // The fingerprint in a file is that of its own seed.
                 plan.fingerprint.take_if(|_| seed != scenario.seeds.first);
                 Ok(plan)

@@ -11,7 +11,6 @@ use super::{Failure, OK, VerbResult, complain, exit_code, say};
 use crate::diff::{self, Row};
 use crate::engine::des;
 use crate::input_resolution::ResolvedInput;
-use crate::mutants;
 use crate::parallel::cores;
 use crate::plan::Plan;
 use crate::recording_import::is_recording_path;
@@ -97,9 +96,7 @@ pub(super) fn find(what: &str, seed: Option<u64>) -> Result<Plan, Failure> {
             "using seed {first} of {first}..{last}; choose another with --seed"
         ));
     }
-    let plan = input.plan(seed.unwrap_or(first))?;
-    mutants::check(plan.mutant.as_deref())?;
-    Ok(plan)
+    Ok(input.plan(seed.unwrap_or(first))?)
 }
 
 /// Like [`find`], but a file wins over a built-in scenario of the same name.

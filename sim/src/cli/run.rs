@@ -74,7 +74,6 @@ impl Args {
             return self.run_all(&input, seeds, json);
         }
         let plan = input.plan(seeds.first)?;
-        mutants::check(plan.mutant.as_deref())?;
         if let Some(path) = &self.save {
             plan.write(path)?;
         }
@@ -92,7 +91,6 @@ impl Args {
         let (mut warnings, mut drew_again) = (Vec::new(), Vec::new());
         for seed in seeds.first..=seeds.last {
             let plan = input.plan(seed)?;
-            mutants::check(plan.mutant.as_deref())?;
             let mut report = des::run(&plan, Options::default());
             if self.check && des::run(&plan, Options::default()).fingerprint != report.fingerprint {
                 let what = format!("nondeterminism: two runs of seed {seed} differ");

@@ -127,6 +127,9 @@ pub enum ScenarioError {
         /// The built-in scenario with the most similar name.
         near: Option<&'static str>,
     },
+    /// The scenario names a mutant that this build lacks.
+    #[error("{0}")]
+    UnknownMutant(String),
     /// The text is not a valid scenario.
     #[error(transparent)]
     Malformed(#[from] Problems),
