@@ -21,7 +21,6 @@ pub(super) fn merge(
         timeline,
         record: Record::new(None),
         taken: vec![None; boots.len()],
-        now_ns: 0,
     };
     while let Some(index) = merge.earliest() {
         merge.take(index);
@@ -37,7 +36,6 @@ struct Merge<'a> {
     record: Record,
     /// How many steps of each boot are merged; `None` until its start is merged.
     taken: Vec<Option<usize>>,
-    now_ns: u64,
 }
 
 impl Merge<'_> {
@@ -81,55 +79,45 @@ impl Merge<'_> {
         (!is_taken).then_some(*sender)
     }
 
+    /// Merges the start of a boot or its next step, and its end if no further step follows.
     fn take_one(&mut self, index: usize) {
         let Some(at_ns) = self.next_ns(index) else {
             return;
         };
-        self.now_ns = self.now_ns.max(at_ns);
-        let this = &self.boots[index];
+        let now_ns = at_ns.max(self.record.end_ns);
+        let (this, links) = (&self.boots[index], &self.connections[index]);
         let Peer { node, boot } = this.info.boot;
-        let Some(number) = self.taken[index] else {
-            self.taken[index] = Some(0);
+        if let Some(number) = self.taken[index] {
+            if this.pauses.contains_key(&number) {
+                self.note_pause(now_ns, node, What::Resumed);
+            }
+            let (step, ends) = (this.steps[number].clone(), |link| links.get(&link).copied());
+            self.record.stepped(now_ns, node, step, &ends);
+            if let Some(length) = this.pauses.get(&(number + 1)) {
+                self.note_pause(now_ns, node, What::Paused(*length));
+            }
+        } else {
             let start = Box::new(this.start.clone());
             let started = What::Started { boot, start };
-            self.record.noted(self.now_ns, Some(node), started);
-            return self.end(index);
-        };
-        let Some(step) = this.steps.get(number) else {
-            return;
-        };
-        self.taken[index] = Some(number + 1);
-        if this.pauses.contains_key(&number) {
-            self.note_pause(node, What::Resumed);
+            self.record.noted(now_ns, Some(node), started);
         }
-        let ends = |link| self.connections[index].get(&link).copied();
-        self.record.stepped(self.now_ns, node, step.clone(), &ends);
-        if let Some(length) = this.pauses.get(&(number + 1)) {
-            self.note_pause(node, What::Paused(*length));
+        self.taken[index] = Some(self.taken[index].map_or(0, |taken| taken + 1));
+        if self.taken[index] == Some(this.steps.len()) {
+            let ended = What::Ended(this.info.tail);
+            let runs_on = ended.is_recorder_stop();
+            self.record.noted(now_ns, Some(node), ended);
+            if !runs_on {
+                self.record.closed(&Vec::from_iter(links.values().copied()));
+            }
         }
-        self.end(index);
     }
 
-    fn note_pause(&mut self, node: NodeId, what: What) {
+    fn note_pause(&mut self, now_ns: u64, node: NodeId, what: What) {
         let condition = MachineCondition {
             is_paused: matches!(what, What::Paused(_)),
             is_disk_slow: false,
         };
-        self.record.noted(self.now_ns, Some(node), what);
-        self.record.machine_condition(self.now_ns, node, condition);
-    }
-
-    /// Notes the end of a boot that has no further step.
-    fn end(&mut self, index: usize) {
-        let this = &self.boots[index];
-        if self.taken[index] != Some(this.steps.len()) {
-            return;
-        }
-        let (node, ended) = (this.info.boot.node, What::Ended(this.info.tail));
-        self.record.noted(self.now_ns, Some(node), ended);
-        if !What::Ended(this.info.tail).is_recorder_stop() {
-            let ends: Vec<_> = self.connections[index].values().copied().collect();
-            self.record.closed(&ends);
-        }
+        self.record.noted(now_ns, Some(node), what);
+        self.record.machine_condition(now_ns, node, condition);
     }
 }
