@@ -582,16 +582,15 @@ impl Node {
         match output {
             links::Output::Up(arrival) => {
                 let (peer, address, dialed) = (arrival.peer, arrival.address, arrival.dialed);
-                let relay = arrival.relay.map(|it| it.node);
+                let (node, relay) = (peer.node, arrival.relay.map(|it| it.node));
                 // First, because another thread may send as soon as it gets the notice.
-                self.admit(peer.node);
+                self.admit(node);
                 self.notify(Notice::LinkUp { peer, address });
                 let up = membership::Input::LinkUp {
                     peer,
                     address,
                     dialed,
                 };
-                let node = peer.node;
                 next.push(Work::Health(match relay {
                     Some(_) => health::Input::Detour { node, relay },
                     None => health::Input::Up(node),
@@ -600,8 +599,8 @@ impl Node {
                 next.push(Work::Gossip(gossip::Input::Connected(node)));
                 next.push(control::Input::Connected(node).into());
                 // Otherwise it is reachable once it has joined.
-                if self.is_admitted(peer.node) {
-                    next.push(Work::Raft(raft::Input::PeerUp { node: peer.node }));
+                if self.is_admitted(node) {
+                    next.push(Work::Raft(raft::Input::PeerUp { node }));
                 }
                 if self.membership.is_hearsay(node) {
                     // From now on it may get sessions and a vote.

@@ -59,7 +59,7 @@ impl DuplicateIds {
     /// The held connection in which a direct dial of `address` has ended.
     fn dialed_at(&self, address: SocketAddr) -> Option<Arrival> {
         let mut arrivals = self.waiting.values().map(|held| held.arrival);
-        arrivals.find(|it| it.dialed && it.relay.is_none() && it.address == address)
+        arrivals.find(|it| it.is_direct_dial() && it.address == address)
     }
 
     /// If a connection is already held for this id, returns which of the two to close. Both ends
@@ -223,7 +223,7 @@ impl Node {
 
     /// For the dialling side, the dial has failed.
     fn on_dial_unused(&mut self, arrival: Arrival) {
-        if arrival.dialed && arrival.relay.is_none() {
+        if arrival.is_direct_dial() {
             let failed = links::Input::DialFailed {
                 address: arrival.address,
                 is_refused: false,

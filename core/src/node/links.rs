@@ -77,6 +77,11 @@ impl Arrival {
         if self.dialed { me } else { self.peer.node }
     }
 
+    /// Whether this connection is the result of an [`Action::Dial`].
+    pub(super) fn is_direct_dial(&self) -> bool {
+        self.dialed && self.relay.is_none()
+    }
+
     fn is_detour(&self) -> bool {
         self.relay.is_some_and(|relay| relay.is_detour)
     }
@@ -303,7 +308,7 @@ impl Links {
     fn on_up(&mut self, now: Time, new: Arrival, out: &mut Vec<Output>) {
         let (link, peer, address) = (new.link, new.peer, new.address);
         let (dialed, relay) = (new.dialed, new.relay);
-        if dialed && relay.is_none() {
+        if new.is_direct_dial() {
             self.dialing.remove(&address);
         }
         self.nodes.insert(link, peer.node);
@@ -327,7 +332,7 @@ impl Links {
             Settled::KeepOld => {
                 out.push(hang_up(link));
                 let has_other_name = self.route(peer.node).address != Some(address);
-                if dialed && relay.is_none() && has_other_name {
+                if new.is_direct_dial() && has_other_name {
                     let node = peer.node;
                     out.push(Output::Alias { node, address });
                 }
@@ -427,17 +432,14 @@ impl Links {
         let was_direct = !has_direct && self.direct.remove(&node).is_some();
         let was_detour = self.detours.remove(&link);
         let route = self.routes.get_mut(&node);
-        let Some((address, Some(connections))) = route.map(|it| (it.address, &mut it.connections))
-        else {
+        let Some(connections) = route.and_then(|it| it.connections.as_deref_mut()) else {
             return;
         };
         let was_spare = connections.spare.take_if(|it| it.link == link).is_some();
         connections.previous.take_if(|it| it.link == link);
         let ended = connections.active.take_if(|it| it.link == link);
         if ended.is_some() {
-            let Connections {
-                spare, previous, ..
-            } = &mut **connections;
+            let (spare, previous) = (&mut connections.spare, &mut connections.previous);
             let next = spare.take_if(|it| !it.is_detour() || previous.is_none());
             connections.active = next.or_else(|| previous.take());
         }
@@ -461,6 +463,7 @@ impl Links {
         // The direct connection is gone, so the node's own messages use the detour too.
         if let Some(detour) = detour {
             self.detours.remove(&detour.link);
+            let address = self.route(node).address;
             out.extend(address.map(|address| Output::Up(Arrival { address, ..detour })));
         }
         self.remove_if_gone(node, voters);
