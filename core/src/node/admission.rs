@@ -212,14 +212,10 @@ impl Node {
 
     /// Updates the rejected nodes (I1).
     pub(super) fn update_removed(&mut self) {
-        let (removed, raft) = (self.control.state().removed(), &self.raft);
+        let mut removed = self.control.state().removed().clone();
         let (old, undone) = (self.membership.removed(), &mut self.admission.undone);
         undone.retain(|node, at| removed.get(node) == Some(at));
-        let mut removed: BTreeMap<NodeId, LogIndex> = removed
-            .iter()
-            .filter(|(node, _)| !raft.is_voter_in_log(**node) && !undone.contains_key(node))
-            .map(|(node, at)| (*node, *at))
-            .collect();
+        removed.retain(|node, _| !self.raft.is_voter_in_log(*node) && !undone.contains_key(node));
         // The index stays fixed, so a node that always lags behind the leader still reaches it.
         let until = self.admission.postponed_until.take();
         let until = until.unwrap_or(self.raft.known_commit());
