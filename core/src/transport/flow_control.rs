@@ -80,20 +80,20 @@ impl ReceiveWindow {
     /// The host has read `bytes`. Returns a new limit once half of the window is free again.
     pub(super) fn on_consumed(&mut self, bytes: usize) -> Option<u64> {
         self.consumed = (self.consumed + bytes as u64).min(self.received);
-        let limit = self.consumed + self.window;
-        if limit - self.limit < self.window / 2 {
-            return None;
-        }
-        self.limit = limit;
-        Some(limit)
+        self.grant(self.window / 2)
     }
 
     /// Returns a new limit in small steps while the sender may be waiting for it. A slow host takes
     /// so long for half of the window that the sender would give up.
     pub(super) fn grant_early(&mut self) -> Option<u64> {
-        let limit = self.consumed + self.window;
         let is_low = self.limit.saturating_sub(self.received) < self.window / 3;
-        if !is_low || limit - self.limit < self.window / 64 {
+        is_low.then(|| self.grant(self.window / 64)).flatten()
+    }
+
+    /// Raises the limit to a window beyond what the host has read, if that adds `bytes_min`.
+    fn grant(&mut self, bytes_min: u64) -> Option<u64> {
+        let limit = self.consumed + self.window;
+        if limit - self.limit < bytes_min {
             return None;
         }
         self.limit = limit;

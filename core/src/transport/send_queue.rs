@@ -23,8 +23,6 @@ pub(super) struct Segment {
     last: u64,
     /// When the first frame was queued.
     pub(super) queued_at: Time,
-    /// Set while the segment is in flight.
-    sample: Option<SentSample>,
 }
 
 /// The numbered frames of one class: waiting, then in flight, then acknowledged and gone.
@@ -32,7 +30,7 @@ pub(super) struct Segment {
 pub(super) struct SendQueue {
     pub(super) waiting: VecDeque<Segment>,
     pub(super) waiting_bytes: usize,
-    pub(super) in_flight: VecDeque<Segment>,
+    pub(super) in_flight: VecDeque<(Segment, SentSample)>,
     pub(super) in_flight_bytes: usize,
     /// The last number given to a frame.
     queued: u64,
@@ -204,7 +202,6 @@ impl SendQueue {
             frames: 0,
             last: 0,
             queued_at: now,
-            sample: None,
         });
         &mut self.waiting[ahead]
     }
@@ -217,16 +214,16 @@ impl SendQueue {
     /// Moves the next segment from waiting to in flight. Returns it, and how many of its frames
     /// were sent before.
     pub(super) fn send(&mut self, sample: SentSample) -> Option<(&Segment, u64)> {
-        let mut segment = self.waiting.pop_front()?;
+        let segment = self.waiting.pop_front()?;
         self.turns.on_segment_sent();
         self.waiting_bytes -= segment.bytes.len();
         self.in_flight_bytes += segment.bytes.len();
         let retransmitted = (self.sent + segment.frames).saturating_sub(segment.last);
         let retransmitted = retransmitted.min(segment.frames);
         self.sent = self.sent.max(segment.last);
-        segment.sample = Some(sample);
-        self.in_flight.push_back(segment);
-        Some((self.in_flight.back()?, retransmitted))
+        self.in_flight.push_back((segment, sample));
+        let (segment, _) = self.in_flight.back()?;
+        Some((segment, retransmitted))
     }
 
     /// The peer has everything up to `number`. Returns whether it acknowledges anything new, and
@@ -244,13 +241,11 @@ impl SendQueue {
         }
         self.acked = number;
         let is_acked = |segment: &Segment| segment.last <= number;
-        while self.in_flight.front().is_some_and(is_acked)
-            && let Some(segment) = self.in_flight.pop_front()
+        while self.in_flight.front().is_some_and(|(it, _)| is_acked(it))
+            && let Some((segment, sample)) = self.in_flight.pop_front()
         {
             self.in_flight_bytes -= segment.bytes.len();
-            if let Some(sample) = segment.sample {
-                on_delivered(sample, segment.bytes.len());
-            }
+            on_delivered(sample, segment.bytes.len());
         }
         // An acknowledgement from the previous connection may cover queued retransmissions.
         while self.waiting.front().is_some_and(is_acked)
@@ -263,7 +258,7 @@ impl SendQueue {
 
     /// Another connection takes over: it retransmits the segments in flight.
     pub(super) fn retransmit(&mut self) {
-        while let Some(segment) = self.in_flight.pop_back() {
+        while let Some((segment, _)) = self.in_flight.pop_back() {
             self.waiting_bytes += segment.bytes.len();
             self.waiting.push_front(segment);
         }
@@ -298,7 +293,8 @@ impl SendQueue {
 
     /// Memory of all segments.
     pub(super) fn held_bytes(&self) -> usize {
-        let segments = self.waiting.iter().chain(&self.in_flight);
+        let in_flight = self.in_flight.iter().map(|(segment, _)| segment);
+        let segments = self.waiting.iter().chain(in_flight);
         segments.map(|segment| segment.bytes.capacity()).sum()
     }
 }
