@@ -386,14 +386,15 @@ impl Health {
     /// When the next step is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Deadline> {
-        let timers = Deadline::earliest(
+        let deadlines = [
             self.missing.deadline(Wake::Reachability),
             self.lost.deadline(Wake::Reachability),
-        );
-        let timers = Deadline::earliest(timers, self.early_relays.deadline(Wake::Reachability));
-        let timers = Deadline::earliest(timers, self.dial_timer.deadline(Wake::Reachability));
-        let timers = Deadline::earliest(timers, self.monitor_timer.deadline(Wake::Reachability));
-        Deadline::earliest(timers, self.graph_timer.deadline(Wake::Reachability))
+            self.early_relays.deadline(Wake::Reachability),
+            self.dial_timer.deadline(Wake::Reachability),
+            self.monitor_timer.deadline(Wake::Reachability),
+            self.graph_timer.deadline(Wake::Reachability),
+        ];
+        deadlines.into_iter().fold(None, Deadline::earliest)
     }
 
     /// The partition status reported last.
