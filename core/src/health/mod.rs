@@ -47,7 +47,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use graph::{PAIRS_MAX, PartitionStatus, Unreachable};
+pub use graph::{PartitionStatus, Unreachable};
 pub use link_monitor::{Bandwidth, Delays, LinkHealth, LinkState, Measurement};
 use link_monitor::{LinkMonitor, PROBES_BEYOND_MESH, PROBES_MAX};
 pub use window::{Latency, Loss};

@@ -45,7 +45,7 @@ use crate::wire::Message;
 /// Messages waiting for one node's connection; the oldest are dropped first.
 pub const OUTBOX_MAX: usize = 32;
 /// Older messages are stale: their sender has sent newer ones, or given up.
-pub const OUTBOX_AGE: Duration = Duration::from_secs(1);
+const OUTBOX_AGE: Duration = Duration::from_secs(1);
 /// With up to this many other nodes, each member is dialled when it appears. With more, only the
 /// voters are, and the rest when first needed.
 pub(super) const MESH_MAX: usize = 64;

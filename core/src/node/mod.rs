@@ -47,7 +47,7 @@ use core::time::Duration;
 
 pub use command::{Answer, Command, Quorum, Refusal, Status};
 pub use config::{Bootstrap, Config, ConfigError, Key, Problem, VOTERS_MAX, ValidConfig};
-pub use links::{Arrival, OUTBOX_AGE, OUTBOX_MAX};
+pub use links::{Arrival, OUTBOX_MAX};
 pub use machines::MachineWork;
 pub use view::View;
 
