@@ -266,7 +266,7 @@ impl Node {
     /// Sends a node the reason, and closes the connection.
     pub(super) fn reject_member(&mut self, node: NodeId, reason: Reason) {
         // Beside the connection in use there may be a spare one.
-        while let Some(link) = self.links.active(node) {
+        while let Some(link) = self.link_to_close(node) {
             self.send_over(link, node, rejection(reason));
             self.close_link(link);
         }

@@ -191,10 +191,8 @@ impl Node {
     fn accept(&mut self, arrival: Arrival) {
         let Arrival { peer, address, .. } = arrival;
         // Close the connections with any other process of the node.
-        while let Some(old) = self.links.active(peer.node)
+        while let Some(old) = self.link_to_close(peer.node)
             && self.links.process(peer.node) != Some(arrival.process)
-            // A halted node changes nothing, so the connection would stay.
-            && self.halted.is_none()
         {
             self.close_link(old);
         }

@@ -633,6 +633,12 @@ impl Node {
         self.dispatch(Work::Links(links::Input::Down { link }));
     }
 
+    /// The next connection for a loop that closes all those with `node`. A halted node changes
+    /// nothing, so the connection would stay, and the loop would not end.
+    fn link_to_close(&self, node: NodeId) -> Option<LinkId> {
+        self.links.active(node).filter(|_| self.halted.is_none())
+    }
+
     fn run_early(&mut self) {
         for (ticket, command) in core::mem::take(&mut self.early) {
             self.other_deadline = None;
