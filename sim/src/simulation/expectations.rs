@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use quorate_core::id::{LogIndex, NodeId, Peer, Term};
 use quorate_core::membership::{Member, State};
-use quorate_core::raft::Role;
 
 use super::host::{Condition, Host};
 use super::plan_commands::CommandResult;
@@ -263,12 +262,12 @@ impl Simulation {
     fn quorum_leader(&self) -> Option<(NodeId, Term)> {
         let running = |index: usize| self.hosts.get(index)?.running();
         (0..self.hosts.len()).find_map(|index| {
-            let leader = running(index).filter(|it| it.soft_state.role == Role::Leader)?;
-            let (id, term) = (Host::id_of(index), leader.soft_state.term);
+            let leader = running(index)?;
+            let (id, term) = (Host::id_of(index), leader.led_term()?);
             let follows = |node| {
                 let other = Host::index_of(node);
-                let state = running(other).map(|it| (it.soft_state.term, it.soft_state.leader));
-                state == Some((term, Some(id))) && self.network.connects(index, other)
+                running(other).is_some_and(|it| it.follows(id, term))
+                    && self.network.connects(index, other)
             };
             is_quorum(&leader.voters, follows).then_some((id, term))
         })

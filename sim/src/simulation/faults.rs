@@ -277,10 +277,8 @@ impl Simulation {
 
     /// The host that leads the highest term, if any.
     pub(super) fn leader(&self) -> Option<usize> {
-        let leads = self.hosts.iter().enumerate().filter_map(|(index, host)| {
-            let soft_state = host.process.as_ref()?.soft_state;
-            (soft_state.role == Role::Leader).then_some((soft_state.term, index))
-        });
+        let hosts = self.hosts.iter().enumerate();
+        let leads = hosts.filter_map(|(index, it)| Some((it.process.as_ref()?.led_term()?, index)));
         leads.max().map(|(_, index)| index)
     }
 
@@ -290,7 +288,7 @@ impl Simulation {
             Who::Node(number) => self.index_of(NodeId(number)),
             Who::Role(RaftRole::Leader) => self.leader(),
             Who::Role(RaftRole::Follower) => {
-                let follows = |it: &Process| it.soft_state.role == Role::Follower;
+                let follows = |it: &Process| it.soft_state().role == Role::Follower;
                 let mut hosts = self.hosts.iter();
                 hosts.position(|host| host.process.as_ref().is_some_and(follows))
             }

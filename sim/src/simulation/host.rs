@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use quorate_core::balance::Snapshot;
-use quorate_core::id::{Epoch, LogIndex, NodeId, RoleName, Ticket};
+use quorate_core::id::{Epoch, LogIndex, NodeId, RoleName, Term, Ticket};
 use quorate_core::id_map::IdMap;
 use quorate_core::membership::State;
 use quorate_core::node::{Command, Node, ValidConfig, View};
-use quorate_core::raft::SoftState;
+use quorate_core::raft::{Role, SoftState};
 use quorate_core::seed::Seed;
 use quorate_core::time::Time;
 use quorate_core::transport;
@@ -53,8 +53,6 @@ pub(super) struct Process {
     pub(super) workload: ProcessWorkload,
     /// All dials of this boot, each with the time at which it times out.
     pub(super) dials: Vec<(PendingDial, u64)>,
-    /// The node's term, role and leader when a checker last saw them.
-    pub(super) soft_state: SoftState,
     /// The time of the last message from each peer.
     pub(super) contacts: IdMap<NodeId, u64>,
     /// The epoch of the exclusive role that this process last released and no longer acts under.
@@ -101,6 +99,23 @@ impl Process {
     pub(super) fn channel_to(&self, host: usize) -> Channel {
         let me = self.node.view().me();
         (Host::index_of(me.node), me.boot, host)
+    }
+
+    /// The node's term, role and leader.
+    pub(super) fn soft_state(&self) -> SoftState {
+        self.node.view().raft().soft_state()
+    }
+
+    /// The term that the node leads, if it does.
+    pub(super) fn led_term(&self) -> Option<Term> {
+        let SoftState { term, role, .. } = self.soft_state();
+        (role == Role::Leader).then_some(term)
+    }
+
+    /// Whether the node is in `term` and knows `leader` as its leader.
+    pub(super) fn follows(&self, leader: NodeId, term: Term) -> bool {
+        let own = self.soft_state();
+        (own.leader, own.term) == (Some(leader), term)
     }
 
     /// Whether the node has marked itself as left.

@@ -74,7 +74,7 @@ impl Simulation {
         if let Some(process) = &mut self.hosts[index].process {
             process.clock.jump(now, ahead_ns);
             // Only a leader waits for the lease of another node.
-            if process.soft_state.role == quorate_core::raft::Role::Leader {
+            if process.led_term().is_some() {
                 self.checkers.exclusive_roles_wait.jumped(now);
             }
         }

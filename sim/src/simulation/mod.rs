@@ -558,7 +558,7 @@ impl Simulation {
         verify!(self: actions_per_step::check(&actions, nodes));
         self.observe_step(index, &before, &actions);
         self.observe_gossip_state(index, own_state, &actions);
-        self.observe_raft(index, &actions);
+        self.observe_raft(index, before.soft_state, &actions);
         let mut must_crash = false;
         for action in &actions {
             must_crash |= self.perform(index, action);

@@ -11,11 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::id::{LogIndex, NodeId, Peer};
 use quorate_core::membership::{Membership, State};
 use quorate_core::node::View;
-use quorate_core::raft::Role;
 
 use super::Simulation;
 use super::gossip_state::GOSSIP_INTERVAL_NS;
-use super::host::{Host, Process};
+use super::host::Host;
 use super::hostile;
 use crate::checkers::elected_by_majority::voter_sets;
 use crate::checkers::{Verdict, applied_agree, outbox_bounded, placement_settles};
@@ -111,22 +110,18 @@ impl Simulation {
             let host = self.hosts.get(index)?;
             host.running().filter(|_| !host.is_behind())
         };
-        let leads = |it: &&Process| it.soft_state.role == Role::Leader;
-        let Some(leader) = runs(from).filter(leads) else {
+        let Some((leader, term)) = runs(from).and_then(|it| Some((it, it.led_term()?))) else {
             return Vec::new();
         };
-        let (own, commit) = (leader.soft_state, leader.node.view().raft().commit());
+        let commit = leader.node.view().raft().commit();
         let could = |node: &NodeId| {
             let to = Host::index_of(*node);
-            let follows = runs(to).is_some_and(|it| {
-                (it.soft_state.term, it.soft_state.leader) == (own.term, Some(witness))
-            });
+            let follows = runs(to).is_some_and(|it| it.follows(witness, term));
             let holds = self.checkers.durable_state.holds(*node, commit);
             let may_lead = !witnesses.contains(node) && !self.checkers.drained.contains(node);
             follows && self.network.connects(from, to) && holds && may_lead
         };
-        let voters = leader.voters.iter();
-        voters.filter(could).collect()
+        leader.voters.iter().filter(could).collect()
     }
 
     /// Checks the member lists, outboxes and routing tables of `count` hosts, starting at `first`.
@@ -250,7 +245,7 @@ impl Simulation {
     fn majority_contact(&self, index: usize) -> Option<u64> {
         let host = &self.hosts[index];
         let process = host.running()?;
-        if host.is_behind() || process.soft_state.role != Role::Leader {
+        if host.is_behind() || process.led_term().is_none() {
             return None;
         }
         let contact = |node: &NodeId| match *node == host.id {

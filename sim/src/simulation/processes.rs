@@ -73,8 +73,7 @@ impl Simulation {
         self.checkers
             .started(host.id, &start.durable, raft.rebuild_token());
         self.checkers.restarts_take_turns.started(node.view().me());
-        let (soft_state, voters) = (raft.soft_state(), raft.voters().clone());
-        let commit = raft.commit();
+        let (commit, voters) = (raft.commit(), raft.voters().clone());
         let boot = host.boot;
         // A host whose log is new must not keep a state that was built from the old log.
         host.kept_state.take_if(|_| start.last == Lsn(0));
@@ -98,7 +97,6 @@ impl Simulation {
             sessions: Sessions::default(),
             workload: ProcessWorkload::default(),
             dials: Vec::new(),
-            soft_state,
             contacts: IdMap::default(),
             released: Epoch(0),
             lease_end: None,

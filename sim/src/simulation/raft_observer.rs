@@ -5,7 +5,7 @@ use quorate_core::control::{Command, Envelope, PlacementCommand};
 use quorate_core::id::{Epoch, LogIndex, NodeId, RoleName, Term};
 use quorate_core::node::Action;
 use quorate_core::notice::Notice;
-use quorate_core::raft::{self, Entry, Role};
+use quorate_core::raft::{self, Entry, Role, SoftState};
 use quorate_core::voters::Voters;
 use quorate_core::wire::{Message, codec};
 
@@ -18,8 +18,8 @@ use crate::marks::Mark;
 
 impl Simulation {
     /// Checks a step's changes to leadership, the log, the commit index and the voters.
-    pub(super) fn observe_raft(&mut self, index: usize, actions: &[Action]) {
-        self.observe_soft_state(index);
+    pub(super) fn observe_raft(&mut self, index: usize, before: SoftState, actions: &[Action]) {
+        self.observe_soft_state(index, before);
         let commands = self.observe_committed(index);
         self.observe_leave(index);
         self.observe_snapshot(index);
@@ -128,12 +128,10 @@ impl Simulation {
         Some(())
     }
 
-    fn observe_soft_state(&mut self, index: usize) -> Option<()> {
-        let host = &mut self.hosts[index];
-        let (id, process) = (host.id, host.process.as_mut()?);
+    fn observe_soft_state(&mut self, index: usize, before: SoftState) -> Option<()> {
+        let (id, process) = (self.hosts[index].id, self.hosts[index].process.as_ref()?);
         let raft = process.node.view().raft();
-        let soft_state = Some(raft.soft_state()).filter(|it| *it != process.soft_state)?;
-        process.soft_state = soft_state;
+        let soft_state = Some(raft.soft_state()).filter(|it| *it != before)?;
         self.totals.terms = self.totals.terms.max(soft_state.term.0);
         if soft_state.role == Role::Leader {
             self.history.elections.push((self.now, id));

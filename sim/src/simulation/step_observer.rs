@@ -392,8 +392,7 @@ impl Simulation {
                 commit,
             } => {
                 // The append that commits a leader's removal also ends the connection to it.
-                let is_connected = view.link(from).is_some();
-                if (soft_state.leader, soft_state.term) == (Some(from), term) && is_connected {
+                if process.follows(from, term) && view.link(from).is_some() {
                     let local_ns = process.clock.at(self.now).0;
                     self.checkers.leader_is_kept.on_contact(id, from, local_ns);
                 }
