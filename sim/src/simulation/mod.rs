@@ -516,16 +516,15 @@ impl Simulation {
     /// The only place where a node is stepped.
     fn step(&mut self, index: usize, event: Event) {
         let now = self.now;
-        let from = self.sender_of(index, &event);
-        if let (Some((from, _)), Some(process)) = (from, &mut self.hosts[index].process) {
-            process.contacts.insert(Host::id_of(from), now);
-        }
-        let before = self.before(index, &event, from);
+        let before = self.before(index, &event);
         let own_state = self.own_state_before(index, &event);
         let host = &mut self.hosts[index];
         let (Some(process), Some(before)) = (host.process.as_mut(), before) else {
             return;
         };
+        if let Some(sender) = before.sender {
+            process.contacts.insert(sender, now);
+        }
         let mut actions = std::mem::take(&mut self.actions);
         self.totals.events += 1;
         self.totals.steps.count(Kind::of(&event));

@@ -44,6 +44,8 @@ pub(super) enum StepInput {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Before {
     pub(super) input: StepInput,
+    /// The node of the host that sent the message, if the event is one.
+    pub(super) sender: Option<NodeId>,
     pub(super) soft_state: SoftState,
     pub(super) commit: LogIndex,
     pub(super) last: LogIndex,
@@ -58,35 +60,27 @@ pub(super) struct Before {
 }
 
 impl Simulation {
-    /// The host that sent a message, and whether the message came over a detour.
-    pub(super) fn sender_of(&self, index: usize, event: &Event) -> Option<(usize, bool)> {
-        let Event::Received { link, .. } = event else {
-            return None;
-        };
-        self.other_end(index, *link)
-    }
-
     /// Captures a node's state before it handles an event.
-    pub(super) fn before(
-        &self,
-        index: usize,
-        event: &Event,
-        from: Option<(usize, bool)>,
-    ) -> Option<Before> {
-        let view = self.hosts[index].view()?;
-        let is_ignored = matches!(event, Event::Received { link, .. } if view.is_held(*link))
-            || self.had_hostile_peer && self.is_from_hostile(index, event);
+    pub(super) fn before(&self, index: usize, event: &Event) -> Option<Before> {
+        let (host, view) = (&self.hosts[index], self.hosts[index].view()?);
+        let (mut from, mut is_ignored) = (None, false);
+        if let Event::Received { link, .. } = *event {
+            (from, is_ignored) = (self.other_end(index, link), view.is_held(link));
+        }
+        let sender = from.map(|(host, _)| Host::id_of(host));
+        let is_ignored = is_ignored || self.had_hostile_peer && self.is_from_hostile(index, event);
         let (input, accused) = match is_ignored {
             true => (StepInput::Other, None),
             false => (
-                self.step_input(index, event, from.map(|(host, _)| host)),
-                accused(self.hosts[index].id, event),
+                step_input(host, view, sender, event),
+                accused(host.id, event),
             ),
         };
         let raft = view.raft();
         let has_another = matches!(input, StepInput::Up(it) if view.link(it.peer.node).is_some());
         Some(Before {
             input,
+            sender,
             soft_state: raft.soft_state(),
             commit: raft.commit(),
             last: raft.last_index(),
@@ -98,51 +92,6 @@ impl Simulation {
         })
     }
 
-    fn step_input(&self, index: usize, event: &Event, from: Option<usize>) -> StepInput {
-        match event {
-            Event::Received { message, .. } => match from {
-                Some(from) => self.message_input(index, Host::id_of(from), message),
-                None => StepInput::Other,
-            },
-            Event::LinkUp(arrival) => StepInput::Up(*arrival),
-            Event::LinkDown { link } => StepInput::Down(*link),
-            Event::Command { ticket, command } if *ticket != Ticket(0) => StepInput::Asked {
-                ticket: *ticket,
-                longer_ns: answered_once::longer_ns(command, &self.hosts[index].config),
-            },
-            Event::Command { .. }
-            | Event::Tick
-            | Event::DialFailed { .. }
-            | Event::Persisted(_)
-            | Event::DiskStalled => StepInput::Other,
-        }
-    }
-
-    /// Classifies a message. Replication from neither a voter nor the leader counts as `Other`.
-    fn message_input(&self, index: usize, from: NodeId, message: &Message) -> StepInput {
-        let mut input = read_message(from, message);
-        // By the log matching property, a heartbeat matches a log that ends in its term.
-        if let Message::Raft(raft::Message::Heartbeat(_)) = message
-            && let StepInput::Append { term, matched, .. } = &mut input
-            && let Some(raft) = self.hosts[index].view().map(|view| view.raft())
-            && raft.term_at(raft.last_index()) == Some(*term)
-        {
-            *matched = raft.last_index();
-        }
-        let is_obeyed = |view: View<'_>| {
-            let raft = view.raft();
-            let own = raft.soft_state();
-            // A leader whose removal is committed is obeyed only until the end of its term.
-            let is_later = matches!(input, StepInput::Append { term, .. } if term > own.term);
-            own.leader == Some(from) && !is_later || raft.is_voter_in_log(from)
-        };
-        let is_replication = matches!(input, StepInput::Append { .. } | StepInput::AppendReply(_));
-        match is_replication && !self.hosts[index].view().is_some_and(is_obeyed) {
-            true => StepInput::Other,
-            false => input,
-        }
-    }
-
     /// The host at the other end of a connection, and whether the connection is a detour.
     pub(super) fn other_end(&self, index: usize, link: LinkId) -> Option<(usize, bool)> {
         let (conn, end) = self.end_of(index, link)?;
@@ -151,29 +100,62 @@ impl Simulation {
     }
 }
 
-fn read_message(from: NodeId, message: &Message) -> StepInput {
+fn step_input(host: &Host, view: View<'_>, sender: Option<NodeId>, event: &Event) -> StepInput {
+    match event {
+        Event::Received { message, .. } => {
+            sender.map_or(StepInput::Other, |from| message_input(view, from, message))
+        }
+        Event::LinkUp(arrival) => StepInput::Up(*arrival),
+        Event::LinkDown { link } => StepInput::Down(*link),
+        Event::Command { ticket, command } if *ticket != Ticket(0) => StepInput::Asked {
+            ticket: *ticket,
+            longer_ns: answered_once::longer_ns(command, &host.config),
+        },
+        Event::Command { .. }
+        | Event::Tick
+        | Event::DialFailed { .. }
+        | Event::Persisted(_)
+        | Event::DiskStalled => StepInput::Other,
+    }
+}
+
+/// Classifies a message. Replication from neither a voter nor the leader counts as `Other`.
+fn message_input(view: View<'_>, from: NodeId, message: &Message) -> StepInput {
+    let raft = view.raft();
+    let append = |term, matched, commit| {
+        let own = raft.soft_state();
+        // A leader whose removal is committed is obeyed only until the end of its term.
+        match own.leader == Some(from) && term <= own.term || raft.is_voter_in_log(from) {
+            true => StepInput::Append {
+                from,
+                term,
+                matched,
+                commit,
+            },
+            false => StepInput::Other,
+        }
+    };
+    let is_obeyed = || raft.soft_state().leader == Some(from) || raft.is_voter_in_log(from);
     match message {
-        Message::Raft(raft::Message::Append(append)) => StepInput::Append {
-            from,
-            term: append.term,
-            matched: LogIndex(append.prev_index.0 + append.entries.len() as u64),
-            commit: append.commit,
-        },
-        Message::Raft(raft::Message::Heartbeat(heartbeat)) => StepInput::Append {
-            from,
-            term: heartbeat.term,
-            matched: LogIndex(0),
-            commit: heartbeat.commit,
-        },
+        Message::Raft(raft::Message::Append(it)) => {
+            let matched = LogIndex(it.prev_index.0 + it.entries.len() as u64);
+            append(it.term, matched, it.commit)
+        }
+        Message::Raft(raft::Message::Heartbeat(it)) => {
+            // By the log matching property, a heartbeat matches a log that ends in its term.
+            let last = Some(raft.last_index()).filter(|last| raft.term_at(*last) == Some(it.term));
+            append(it.term, last.unwrap_or(LogIndex(0)), it.commit)
+        }
         // A snapshot counts as a log that matches and is committed up to its index.
-        Message::Raft(raft::Message::InstallSnapshot(install)) => StepInput::Append {
-            from,
-            term: install.term,
-            matched: install.part.of.index,
-            commit: install.part.of.index,
-        },
-        Message::Raft(raft::Message::AppendReply(reply)) => StepInput::AppendReply(reply.term),
-        Message::Raft(raft::Message::SnapshotReply(reply)) => StepInput::AppendReply(reply.term),
+        Message::Raft(raft::Message::InstallSnapshot(it)) => {
+            append(it.term, it.part.of.index, it.part.of.index)
+        }
+        Message::Raft(raft::Message::AppendReply(it)) if is_obeyed() => {
+            StepInput::AppendReply(it.term)
+        }
+        Message::Raft(raft::Message::SnapshotReply(it)) if is_obeyed() => {
+            StepInput::AppendReply(it.term)
+        }
         Message::Raft(raft::Message::PreVote(ask)) => {
             StepInput::PreVote(from, (ask.last_term, ask.last_index))
         }
