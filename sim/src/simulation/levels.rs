@@ -4,10 +4,8 @@
 
 use quorate_core::control::Command;
 use quorate_core::id::NodeId;
-use quorate_core::level::{Incompatible, Level, LevelRange};
-use quorate_core::membership::{self, Reason};
+use quorate_core::level::LevelRange;
 use quorate_core::node::{Action, Config};
-use quorate_core::notice::Notice;
 
 use super::Simulation;
 use super::host::Host;
@@ -50,28 +48,15 @@ impl Simulation {
         true
     }
 
-    /// Checks that a node halts only for a level that it does not support.
-    pub(super) fn observe_halt(&mut self, index: usize, incompatible: Incompatible) {
-        let host = &self.hosts[index];
-        verify!(self: levels_are_kept::halts(host.id, incompatible.level, host.config.levels));
-    }
-
     /// Checks that a node supports its current level after a step, unless it has halted.
-    pub(super) fn observe_level(&mut self, index: usize, actions: &[Action]) {
-        let (host, level) = (&self.hosts[index], self.level_of(index));
-        let acts = |level| levels_are_kept::acts(host.id, level, host.config.levels);
-        let verdict = level.map_or(Ok(()), acts);
+    pub(super) fn observe_level(&mut self, index: usize, actions: &[Action]) -> Option<()> {
+        let host = &self.hosts[index];
+        let level = host.view()?.control().state().level();
+        let verdict = levels_are_kept::acts(host.id, level, host.config.levels);
         if verdict.is_err() && !actions.iter().any(|it| matches!(it, Action::Halt(_))) {
             self.verify("levels_are_kept", verdict);
         }
-    }
-
-    /// Checks that the current level allows a node to send `ReadIndex`.
-    pub(super) fn observe_forwarded_read(&mut self, index: usize) {
-        if let Some(level) = self.level_of(index) {
-            let id = self.hosts[index].id;
-            verify!(self: levels_are_kept::uses(id, Level::FORWARDED_READS, level));
-        }
+        Some(())
     }
 
     /// Checks that all voters support the level that a leader raises to. Skips plans that downgrade
@@ -92,16 +77,4 @@ impl Simulation {
         verify!(self: levels_are_kept::raises(self.hosts[index].id, to, &known));
         Some(())
     }
-
-    fn level_of(&self, index: usize) -> Option<Level> {
-        Some(self.hosts[index].view()?.control().state().level())
-    }
-}
-
-/// Whether a notice reports a join that was rejected because of this build's levels.
-pub(super) fn is_level_rejection(notice: &Notice) -> bool {
-    let Notice::Membership(membership::Notice::JoinRejected { reason, .. }) = notice else {
-        return false;
-    };
-    matches!(reason, Reason::Level(_))
 }

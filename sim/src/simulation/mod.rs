@@ -632,32 +632,38 @@ impl Simulation {
                 }
             }
             Action::Halt(_) => return self.on_incompatible(index),
-            Action::Notify(ref notice) if levels::is_level_rejection(notice) => {
-                return self.on_incompatible(index);
+            Action::Notify(ref notice) => return self.on_notice(index, notice),
+        }
+        false
+    }
+
+    /// Reacts to a notice as a host does. Returns true if the process must end after this step.
+    fn on_notice(&mut self, index: usize, notice: &Notice) -> bool {
+        if self.note_restart(index, notice) {
+            return true;
+        }
+        if let Notice::Membership(JoinRejected { reason, .. }) = notice
+            && let Reason::Level(_) = reason
+        {
+            return self.on_incompatible(index);
+        }
+        self.note_services(index, notice);
+        if let Some(peer) = notice.lost_peer() {
+            self.on_peer_dead(index, peer);
+        }
+        if let Notice::Membership(JoinRejected { reason, .. }) = notice
+            && let Reason::Removed { at } = reason
+        {
+            self.on_removed(index, *at);
+        }
+        if let Notice::Started { .. } = notice {
+            if let Some(process) = self.hosts[index].process.as_mut() {
+                process.started = true;
             }
-            Action::Notify(ref notice) => {
-                if self.note_restart(index, notice) {
-                    return true;
-                }
-                self.note_services(index, notice);
-                if let Some(peer) = notice.lost_peer() {
-                    self.on_peer_dead(index, peer);
-                }
-                if let Notice::Membership(JoinRejected { reason, .. }) = notice
-                    && let Reason::Removed { at } = reason
-                {
-                    self.on_removed(index, *at);
-                }
-                if let Notice::Started { .. } = notice {
-                    if let Some(process) = self.hosts[index].process.as_mut() {
-                        process.started = true;
-                    }
-                    self.push_for(index, self.now, ProcessDue::Join);
-                    self.push_for(index, self.now, ProcessDue::Workload);
-                    self.start_services(index);
-                    self.checkers.slow_reader_alone.started(index, self.now);
-                }
-            }
+            self.push_for(index, self.now, ProcessDue::Join);
+            self.push_for(index, self.now, ProcessDue::Workload);
+            self.start_services(index);
+            self.checkers.slow_reader_alone.started(index, self.now);
         }
         false
     }

@@ -12,6 +12,7 @@ use quorate_core::gossip;
 use quorate_core::health::PartitionStatus;
 use quorate_core::id::{LinkId, LogIndex, Lsn, NodeId, Term, Ticket};
 use quorate_core::id_map::IdSet;
+use quorate_core::level::Level;
 use quorate_core::membership::{self, MemberEvent};
 use quorate_core::node::{Action, Arrival, Refusal};
 use quorate_core::notice::Notice;
@@ -28,15 +29,15 @@ use crate::marks::Mark;
 impl Simulation {
     /// Shows a step to the checkers, before any of its actions is performed.
     pub(super) fn observe_step(&mut self, index: usize, before: &Before, actions: &[Action]) {
-        let input = before.input;
+        let id = self.hosts[index].id;
         self.observe_incarnation(index, before);
-        self.observe_input(index, input, actions);
+        self.observe_input(index, before.input, actions);
         if before.soft_state.role == Role::Leader
             && let Some(after) = self.hosts[index].view().map(|it| it.raft().soft_state())
             && after.role == Role::Candidate
         {
             let checker = &mut self.checkers.transfer_targets_hold_the_log;
-            checker.transfers_to_self(self.hosts[index].id, after.term);
+            checker.transfers_to_self(id, after.term);
         }
         let mut sends_page = false;
         for action in actions {
@@ -47,7 +48,6 @@ impl Simulation {
                 Action::Send { link, to, message } => {
                     if let Message::Membership(membership::Message::JoinRejected(_)) = message {
                         // A rejection closes every connection, the one to keep as well.
-                        let id = self.hosts[index].id;
                         self.checkers.duplicates_settle.down(id, *link);
                     }
                     sends_page |= page_sent(action).is_some();
@@ -55,7 +55,6 @@ impl Simulation {
                 }
                 Action::Notify(notice) => self.observe_notice(index, before, notice),
                 Action::Reply { ticket, answer } => {
-                    let id = self.hosts[index].id;
                     if *ticket != Ticket(0) {
                         verify!(self: answered_once.answered(id, *ticket));
                     }
@@ -64,7 +63,10 @@ impl Simulation {
                     }
                 }
                 Action::Hangup { link } => self.observe_hangup(index, before, *link),
-                Action::Halt(incompatible) => self.observe_halt(index, *incompatible),
+                Action::Halt(incompatible) => {
+                    let known = self.hosts[index].config.levels;
+                    verify!(self: levels_are_kept::halts(id, incompatible.level, known));
+                }
                 Action::DialThrough { relay, node, .. } if relay.is_detour => {
                     self.observe_detour(index, *node);
                 }
@@ -221,7 +223,10 @@ impl Simulation {
             Message::Membership(membership::Message::Nack(nack)) => {
                 self.checkers.relay_answers.answered(id, to, nack.probe);
             }
-            Message::Raft(raft::Message::ReadIndex(_)) => self.observe_forwarded_read(index),
+            Message::Raft(raft::Message::ReadIndex(_)) => {
+                let in_force = self.hosts[index].view()?.control().state().level();
+                verify!(self: levels_are_kept::uses(id, Level::FORWARDED_READS, in_force));
+            }
             _ => {}
         }
         if let Message::Raft(message) = message {
@@ -280,19 +285,18 @@ impl Simulation {
     }
 
     fn mark_role_change(&mut self, from: Role, cause: Cause) {
-        match (from, cause) {
-            (Role::Candidate, Cause::ElectionLost) => self.marks.hit(Mark::VoteSplit),
-            (Role::PreCandidate, Cause::ElectionLost) => self.marks.hit(Mark::PreVoteRefused),
-            (Role::Leader, Cause::HigherTerm(_)) => self.marks.hit(Mark::LeaderDeposed),
-            (Role::Leader, Cause::QuorumLost) => self.marks.hit(Mark::QuorumLost),
-            (Role::Leader, Cause::DiskStalled) => self.marks.hit(Mark::StalledLeaderSteppedDown),
-            (Role::Follower, Cause::LeadershipTransferred) => {
-                self.marks.hit(Mark::TransferTargetCampaigned)
-            }
-            (Role::Follower, Cause::LeaderDown) => self.marks.hit(Mark::ElectionExpedited),
-            (Role::Follower, Cause::LeaderSteppedDown) => self.marks.hit(Mark::StepDownReceived),
-            _ => {}
-        }
+        let mark = match (from, cause) {
+            (Role::Candidate, Cause::ElectionLost) => Mark::VoteSplit,
+            (Role::PreCandidate, Cause::ElectionLost) => Mark::PreVoteRefused,
+            (Role::Leader, Cause::HigherTerm(_)) => Mark::LeaderDeposed,
+            (Role::Leader, Cause::QuorumLost) => Mark::QuorumLost,
+            (Role::Leader, Cause::DiskStalled) => Mark::StalledLeaderSteppedDown,
+            (Role::Follower, Cause::LeadershipTransferred) => Mark::TransferTargetCampaigned,
+            (Role::Follower, Cause::LeaderDown) => Mark::ElectionExpedited,
+            (Role::Follower, Cause::LeaderSteppedDown) => Mark::StepDownReceived,
+            _ => return,
+        };
+        self.marks.hit(mark);
     }
 
     /// Checks that a node does not switch to detours too often.
