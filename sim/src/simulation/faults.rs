@@ -118,7 +118,7 @@ impl Simulation {
             Fault::Join(who) => self.join(self.resolve(who)?),
             Fault::Ask(who, command) => self.ask(self.resolve(who)?, &command, index),
             Fault::Mend(core) => self.heal_core(&core),
-            Fault::Hostile(who, kind) => self.become_hostile(who, kind, index),
+            Fault::Hostile(who, kind) => self.become_hostile(self.resolve(who)?, kind, index),
         }
         Some(())
     }

@@ -35,6 +35,7 @@ use quorate_core::wire::Message::{self, Control, Gossip, Membership, Raft};
 use quorate_core::wire::codec;
 
 use super::link_outputs::{LinkOutput, SessionOutput};
+use super::proposal;
 use super::services::Message::Session;
 use crate::checkers::durable_state::vote_of;
 use crate::checkers::sends_end::Outcome;
@@ -166,13 +167,8 @@ impl HostFault {
                     forged.extend(answer.map(|message| Event::Received { link, message }));
                 }
                 (Self::Proposes(propose), action) => {
-                    forged.extend(propose(&view, action).map(|command| Event::Command {
-                        ticket: Ticket(0),
-                        command: Command::Propose {
-                            request: None,
-                            command,
-                        },
-                    }));
+                    let (ticket, command) = (Ticket(0), propose(&view, action).map(proposal));
+                    forged.extend(command.map(|command| Event::Command { ticket, command }));
                 }
                 _ => {}
             }
@@ -280,9 +276,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             let (Raft(raft::Message::Vote(ask)), Role::Candidate) = (message, role(view)) else {
                 return None;
             };
-            let (term, granted) = (view.raft().soft_state().term, true);
-            let reply = raft::Message::VoteReply(VoteReply { term, granted });
-            (ask.term == term).then_some(Raft(reply))
+            (ask.term == view.raft().soft_state().term).then(|| granted_vote(ask.term))
         }),
     ),
     (
@@ -301,18 +295,16 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
             let Raft(raft::Message::Vote(ask)) = message else {
                 return None;
             };
-            let (term, granted) = (ask.term, true);
-            Some(Raft(raft::Message::VoteReply(VoteReply { term, granted })))
+            Some(granted_vote(ask.term))
         }),
     ),
     (
         "elected-by-new-voters-alone",
         "In a joint configuration, a majority of the new voters alone elects a leader.",
         HostFault::AnswersForPeer(|view, to, message| {
-            let (term, granted) = (view.raft().soft_state().term, true);
             let is_old = !view.raft().voters().now().contains(&to);
-            let reply = raft::Message::VoteReply(VoteReply { term, granted });
-            (is_old && matches!(message, Raft(raft::Message::Vote(_)))).then_some(Raft(reply))
+            let reply = granted_vote(view.raft().soft_state().term);
+            (is_old && matches!(message, Raft(raft::Message::Vote(_)))).then_some(reply)
         }),
     ),
     (
@@ -389,24 +381,17 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
                 return None;
             };
             let index = append.entries.last()?.index;
-            Some(append_reply(
-                append.term,
-                append.round,
-                AppendOutcome::Matched { index },
-            ))
+            let outcome = AppendOutcome::Matched { index };
+            Some(append_reply(append.term, append.round, outcome))
         }),
     ),
     (
         "commit-waits-for-all",
         "A leader commits nothing while it has no connection to some voter.",
         HostFault::AltersReceived(|view, message| {
-            let mut others = view
-                .raft()
-                .voters()
-                .iter()
-                .filter(|it| *it != view.me().node);
+            let is_unconnected = |it| it != view.me().node && view.link(it).is_none();
             if let Raft(raft::Message::AppendReply(reply)) = message
-                && others.any(|it| view.link(it).is_none())
+                && view.raft().voters().iter().any(is_unconnected)
             {
                 reply.outcome = AppendOutcome::Following;
             }
@@ -1006,6 +991,11 @@ fn grant_pre_vote(view: &View<'_>, message: &Message) -> Option<Message> {
     let (term, granted) = (ask.term, true);
     let reply = raft::Message::PreVoteReply(PreVoteReply { term, granted });
     ((ask.last_term, ask.last_index) >= log_end(view)).then_some(Raft(reply))
+}
+
+fn granted_vote(term: Term) -> Message {
+    let granted = true;
+    Raft(raft::Message::VoteReply(VoteReply { term, granted }))
 }
 
 fn append_reply(term: Term, round: u64, outcome: AppendOutcome) -> Message {

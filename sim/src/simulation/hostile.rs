@@ -88,10 +88,7 @@ pub fn attacks() -> impl Iterator<Item = &'static str> {
 
 impl Simulation {
     /// Makes a node hostile, or attaches a hostile client to it.
-    pub(super) fn become_hostile(&mut self, who: Who, kind: Hostile, fault: usize) {
-        let Some(host) = self.resolve(who) else {
-            return;
-        };
+    pub(super) fn become_hostile(&mut self, host: usize, kind: Hostile, fault: usize) {
         let number = host as u64;
         let random = self.hosts[host].seed.part(number).stream(Stream::Workload);
         self.hostile_peers.push(HostilePeer {
@@ -151,10 +148,9 @@ impl Simulation {
     /// Whether a node is hostile at any time in the plan. Honest hosts begin no transactions with
     /// it, because a participant can lie about its own part.
     pub(super) fn is_ever_hostile(&self, node: NodeId) -> bool {
-        let mut faults = self.plan.faults.iter();
-        faults.any(|it| {
-            let is_meant = |who, kind| who == Who::Node(node.0) && kind != Hostile::Client;
-            matches!(it.fault, Fault::Hostile(who, kind) if is_meant(who, kind))
+        self.plan.faults.iter().any(|it| {
+            matches!(it.fault, Fault::Hostile(who, kind)
+                if who == Who::Node(node.0) && kind != Hostile::Client)
         })
     }
 
@@ -182,8 +178,7 @@ impl Simulation {
         if kind == Hostile::Client {
             return self.ask_as_client(at);
         }
-        let process = self.hosts[host].process.as_ref();
-        let links = process.map_or(Vec::new(), |it| it.node.view().links().collect());
+        let links = (self.hosts[host].view()).map_or(Vec::new(), |it| it.links().collect());
         if links.is_empty() {
             return;
         }
@@ -252,7 +247,7 @@ impl Simulation {
             Some(name) => attacks::find(name)?,
             None => ATTACKS[random.index(ATTACKS.len())].1,
         };
-        let view = self.hosts[host].process.as_ref()?.node.view();
+        let view = self.hosts[host].view()?;
         let raft = view.raft();
         let victim = match random.chance(100) {
             true => INVENTED + random.below(INVENTED_MAX),
@@ -305,8 +300,7 @@ impl Simulation {
         if !self.has_only_hostile_faults() {
             return;
         }
-        let honest = |index: &usize| !self.is_hostile(*index) && self.hosts[*index].is_up();
-        let honest: Vec<usize> = (0..self.hosts.len()).filter(honest).collect();
+        let honest = self.live();
         let views = honest.iter().filter_map(|it| self.hosts[*it].view());
         let truth: Vec<Peer> = views.map(|it| it.me()).collect();
         let initial: BTreeSet<NodeId> = (1..=self.plan.voters).map(NodeId).collect();

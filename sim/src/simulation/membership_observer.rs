@@ -53,18 +53,15 @@ impl Simulation {
         }
     }
 
-    pub(super) fn observe_accusation(&mut self, index: usize, before: &Before) {
-        if let (Some(accused), Some(view)) = (before.accused, self.hosts[index].view()) {
-            let membership = view.membership();
-            // A flap-damped node delays its refutation, and a node that has left does not refute.
-            let own = membership.member(self.hosts[index].id);
-            let leaves = own.is_some_and(|own| own.state == State::Left);
-            if leaves || membership.is_flap_damped() {
-                return;
-            }
+    pub(super) fn observe_accusation(&mut self, index: usize, before: &Before) -> Option<()> {
+        let (accused, process) = (before.accused?, self.hosts[index].process.as_ref()?);
+        let membership = process.node.view().membership();
+        // A flap-damped node delays its refutation, and a node that has left does not refute.
+        if !process.has_left() && !membership.is_flap_damped() {
             let after = membership.incarnation();
             verify!(self: accused_refute::check(self.hosts[index].id, accused, after));
         }
+        Some(())
     }
 
     fn observe_gone(&mut self, by: NodeId, peer: Peer) {
@@ -120,13 +117,10 @@ impl Simulation {
         let (believer, members) = (self.hosts[index].id, self.hosts[index].view()?.membership());
         let own = &mut self.checkers.incarnation_is_own;
         let mut owned = own.has(believer, members.incarnation());
-        let mut risen = Ok(());
         if let Some(member) = members.member(of) {
-            let rise = &mut self.checkers.beliefs_rise;
-            risen = rise.believes(believer, member.node, held(&member));
             owned = owned.and(own.believed(believer, member.node, member.incarnation));
+            verify!(self: beliefs_rise.believes(believer, member.node, held(&member)));
         }
-        self.verify("beliefs_rise", risen);
         self.verify("incarnation_is_own", owned);
         Some(())
     }
