@@ -71,14 +71,18 @@ pub(super) struct Client {
     open: Option<u64>,
 }
 
+impl Client {
+    /// Whether its last request is answered. A limit of 0 means no limit.
+    fn is_done(&self, requests_max: u64) -> bool {
+        self.open.is_none() && requests_max > 0 && self.request >= requests_max
+    }
+}
+
 /// All clients of a run.
 #[derive(Clone, Debug)]
 pub(super) struct Clients {
     pub(super) all: Vec<Client>,
-    interval_ns: u64,
-    begin_ns: u64,
-    /// The most requests that one client makes; 0 means no limit.
-    requests_max: u64,
+    spec: plan::Workload,
     pub(super) random: Random,
     role: RoleName,
 }
@@ -92,9 +96,7 @@ impl Clients {
         };
         Clients {
             all: (0..spec.clients + spec.zombies).map(client).collect(),
-            interval_ns: spec.interval.ns(),
-            begin_ns: spec.begin.ns(),
-            requests_max: spec.requests,
+            spec,
             random,
             role: name(PRIMARY),
         }
@@ -103,11 +105,8 @@ impl Clients {
     /// The nanoseconds since the clients began; `None` before they begin and after all have
     /// finished their last request.
     pub(super) fn asks_for(&self, now: u64) -> Option<u64> {
-        let is_done = |it: &Client| {
-            it.open.is_none() && self.requests_max > 0 && it.request >= self.requests_max
-        };
-        let is_over = self.all.iter().all(is_done);
-        now.checked_sub(self.begin_ns).filter(|_| !is_over)
+        let is_over = self.all.iter().all(|it| it.is_done(self.spec.requests));
+        now.checked_sub(self.spec.begin.ns()).filter(|_| !is_over)
     }
 
     /// Retries the open request or begins a new one, under the epoch that a node sees. Returns
@@ -117,13 +116,10 @@ impl Clients {
         if !state.is_stale_client || state.held == Epoch(0) {
             state.held = epoch;
         }
-        if state.held == Epoch(0) {
+        if state.held == Epoch(0) || state.is_done(self.spec.requests) {
             return None;
         }
         if state.open.is_none() {
-            if self.requests_max > 0 && state.request >= self.requests_max {
-                return None;
-            }
             state.request += 1;
             state.tries = 0;
             state.open = Some(now);
@@ -162,15 +158,15 @@ impl Clients {
     /// Ends an attempt, and returns how long the client waits before its next turn.
     fn answered(&mut self, client: usize, outcome: AttemptOutcome) -> u64 {
         let refreshes = self.random.below(STALE_REFRESH_ONE_IN) == 0;
-        let state = &mut self.all[client];
+        let (state, interval_ns) = (&mut self.all[client], self.spec.interval.ns());
         match outcome {
-            AttemptOutcome::Again => return self.interval_ns,
-            AttemptOutcome::Stale if !state.is_stale_client => return self.interval_ns,
+            AttemptOutcome::Again => return interval_ns,
+            AttemptOutcome::Stale if !state.is_stale_client => return interval_ns,
             AttemptOutcome::Stale if refreshes => state.held = Epoch(0),
             AttemptOutcome::Done | AttemptOutcome::Stale => {}
         }
         state.open = None;
-        pause(&mut self.random, self.interval_ns)
+        pause(&mut self.random, interval_ns)
     }
 }
 
@@ -210,9 +206,8 @@ impl Simulation {
 
     /// The hosts that clients can use: started and not hostile.
     pub(super) fn live(&self) -> Vec<usize> {
-        let is_live = |index: &usize| self.hosts[*index].is_up() && !self.is_hostile(*index);
         let mut live = Vec::from_iter(0..self.hosts.len());
-        live.retain(is_live);
+        live.retain(|index| self.hosts[*index].is_up() && !self.is_hostile(*index));
         live
     }
 
@@ -244,48 +239,35 @@ impl Simulation {
             return;
         };
         let client_id = asked.id;
-        if let Ok(Answer::Applied {
-            index,
-            outcome: Err(_),
-        }) = *answer
-        {
-            verify!(self: no_stale_epoch_write.refused_at(index, client_id, asked.request));
-        }
-        let outcome = match *answer {
+        let outcome = match answer {
             Ok(Answer::Applied {
                 index,
-                outcome: Ok(Effect::Written { .. }),
+                outcome: Ok(effect @ (Effect::Written { .. } | Effect::MachineCommandCommitted)),
             }) => {
-                self.on_acknowledged(host, &asked, index);
-                let checker = &mut self.checkers.reads_are_linearizable;
-                checker.written(asked.client, asked.request.0);
+                self.on_acknowledged(host, &asked, *index);
+                if let Effect::Written { .. } = effect {
+                    let checker = &mut self.checkers.reads_are_linearizable;
+                    checker.written(asked.client, asked.request.0);
+                } else {
+                    self.check_reply(host, *index);
+                }
                 AttemptOutcome::Done
             }
             Ok(Answer::Applied {
                 index,
-                outcome: Ok(Effect::MachineCommandCommitted),
+                outcome: Err(refused),
             }) => {
-                self.on_acknowledged(host, &asked, index);
-                self.check_reply(host, index);
-                AttemptOutcome::Done
+                verify!(self: no_stale_epoch_write.refused_at(*index, client_id, asked.request));
+                if let Refused::StaleEpoch { current, holder } = refused {
+                    self.on_stale(asked, *current, holder.is_some());
+                    AttemptOutcome::Stale
+                } else if let Refused::Superseded = refused {
+                    let what = format!("another sender made a later request as {client_id}");
+                    return self.verify("hostile_peer", Err(what));
+                } else {
+                    AttemptOutcome::Done
+                }
             }
-            Ok(Answer::Applied {
-                outcome: Err(Refused::StaleEpoch { current, holder }),
-                ..
-            }) => {
-                self.on_stale(asked, current, holder.is_some());
-                AttemptOutcome::Stale
-            }
-            Ok(Answer::Applied {
-                outcome: Err(Refused::Superseded),
-                ..
-            }) => {
-                let what = format!("another sender made a later request as {client_id}");
-                return self.verify("hostile_peer", Err(what));
-            }
-            Ok(Answer::Applied {
-                outcome: Err(_), ..
-            }) => AttemptOutcome::Done,
             Err(Refusal::Busy) => {
                 self.marks.hit(Mark::ProposalRejected);
                 AttemptOutcome::Again
@@ -330,7 +312,7 @@ impl Simulation {
         }
         // Without a fault, the wait for the first leader is no outage.
         let first_from = match self.had_fault {
-            true => self.clients.begin_ns,
+            true => self.plan.workload.begin.ns(),
             false => self.now,
         };
         self.totals.on_acknowledged(self.now, first_from);
