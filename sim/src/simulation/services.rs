@@ -770,16 +770,17 @@ impl Simulation {
             state.at = Some(former);
         }
         // A request that is still pending has timed out, so the client reconnects.
-        let at = state.at.clone().filter(|_| state.asked.is_none());
+        let state = &self.services.clients[client];
+        let at = state.at.as_ref().filter(|_| state.asked.is_none());
         let at = at.filter(|it| self.is_current_boot(it.host, it.boot) && live.contains(&it.host));
-        match at.and_then(|it| Some((it.host, it.holder, it.record?))) {
-            Some((host, holder, _)) if self.services.random.chance(10) => {
-                self.ask_session(client, host, holder, Request::End);
+        match at.and_then(|it| Some(it.record.as_ref()?.turn(request))) {
+            Some(_) if self.services.random.chance(10) => {
+                self.ask_session(client, Request::End);
                 // The client does not wait for the answer, and opens another session.
                 let state = &mut self.services.clients[client];
                 (state.session, state.at, state.asked) = (None, None, None);
             }
-            Some((host, holder, record)) => self.serve(client, host, holder, record),
+            Some(record_turn) => self.serve(client, record_turn),
             None => {
                 self.connect(client, &live);
             }
@@ -826,22 +827,17 @@ impl Simulation {
             holder,
             record: None,
         });
-        self.ask_session(client, host, holder, request)
+        self.ask_session(client, request)
     }
 
-    fn ask_session(
-        &mut self,
-        client: usize,
-        host: usize,
-        holder: Holder,
-        request: Request,
-    ) -> Option<()> {
+    /// Passes a client's request to the host that it is connected to.
+    fn ask_session(&mut self, client: usize, request: Request) -> Option<()> {
         let ticket = Ticket(self.services.next());
         let state = &mut self.services.clients[client];
         state.asked = Some(ticket);
         state.opens = request == Request::Open;
         state.answers.clear();
-        let session = state.session?;
+        let (session, &Connection { host, holder, .. }) = (state.session?, state.at.as_ref()?);
         self.checkers.sessions_go_on.asked(client, self.now);
         let ask = sessions::Ask {
             session,
@@ -858,9 +854,9 @@ impl Simulation {
 
     /// Executes the client's request, or repeats the stored reply. Each execution gets a unique
     /// reply, which exposes a request that runs twice.
-    fn serve(&mut self, client: usize, host: usize, holder: Holder, record: Record) {
+    fn serve(&mut self, client: usize, turn: Turn) {
         let sequence = self.services.clients[client].request;
-        match record.turn(sequence) {
+        match turn {
             Turn::New => {
                 let reply = self.services.next();
                 self.services.clients[client].reply = reply;
@@ -870,14 +866,14 @@ impl Simulation {
                     reply: Payload::copy_from(&reply.to_le_bytes()),
                     may_lag: false,
                 };
-                self.ask_session(client, host, holder, save);
+                self.ask_session(client, save);
             }
             Turn::Done(reply) => {
                 self.marks.hit(Mark::SessionReplyRepeated);
                 let reply = <[u8; 8]>::try_from(&*reply).map_or(0, u64::from_le_bytes);
                 self.on_session_reply(client, sequence, reply);
             }
-            turn @ (Turn::Forgotten | Turn::Early { .. }) => {
+            Turn::Forgotten | Turn::Early { .. } => {
                 let what = format!("client {client} gets {turn:?} for request {sequence}");
                 self.verify("sessions_go_on", Err(what));
             }
