@@ -10,7 +10,6 @@ use quorate_core::id::{LogIndex, NodeId, Peer, Term};
 use quorate_core::membership::{Member, State};
 
 use super::host::{Condition, Host};
-use super::plan_commands::CommandResult;
 use super::{NEVER, Simulation};
 use crate::checkers::elected_by_majority::is_quorum;
 use crate::expect::{self, Claim, Count, Expectation, Observers, Process, RouteKind, When};
@@ -66,8 +65,7 @@ impl Simulation {
     #[inline]
     pub(super) fn evaluate_until(&mut self, until: u64) {
         while self.next_evaluation <= until {
-            let now = self.next_evaluation;
-            self.evaluate(now);
+            self.evaluate(self.next_evaluation);
         }
     }
 
@@ -212,30 +210,26 @@ impl Simulation {
     /// Checks the results of all commands that the plan issued at `asked_at`.
     fn check_answers(&self, asked_at: u64, wanted: Option<&Option<String>>) -> Evaluation {
         let results = self.answers.iter().filter(|it| it.asked_at == asked_at);
-        let results: Vec<&CommandResult> = results.collect();
+        let results: Vec<_> = results.map(|it| &it.answer).collect();
         let asked = self.plan.faults.iter().filter(|scheduled| {
             scheduled.at.ns() == asked_at && matches!(scheduled.fault, Fault::Ask(..))
         });
         if asked.count() > results.len() {
             return Err("not answered yet".to_string());
         }
-        let fits = |it: &&CommandResult| match (&it.answer, wanted) {
-            (Ok(()), None) => true,
-            (Err(why), Some(words)) => words
-                .as_ref()
-                .is_none_or(|words| why.to_lowercase().contains(&words.to_lowercase())),
+        if results.is_empty() {
+            return Err("no command was issued".to_string());
+        }
+        let holds = results.iter().all(|answer| match (answer, wanted) {
+            (Ok(()), None) | (Err(_), Some(None)) => true,
+            (Err(why), Some(Some(words))) => why.to_lowercase().contains(&words.to_lowercase()),
             (Ok(()), Some(_)) | (Err(_), None) => false,
-        };
-        let describe = |it: &CommandResult| match &it.answer {
+        });
+        let words = results.iter().map(|answer| match answer {
             Ok(()) => "done".to_string(),
             Err(why) => format!("refused: {why}"),
-        };
-        let holds = results.iter().all(fits);
-        let words: Vec<String> = results.into_iter().map(describe).collect();
-        match words.is_empty() {
-            true => Err("no command was issued".to_string()),
-            false => evaluation(holds, words.join(", ")),
-        }
+        });
+        evaluation(holds, Vec::from_iter(words).join(", "))
     }
 
     fn count(&self, what: Count) -> u64 {
@@ -284,32 +278,24 @@ impl Simulation {
             Observers::Everywhere | Observers::Somewhere => None,
             Observers::On(who) => Some(self.resolve(who).ok_or(NO_SUCH_NODE)?),
         };
-        let (mut agree, mut differ) = (Vec::new(), Vec::new());
+        let (mut agree, mut differ) = (0, Vec::new());
         for (index, host) in self.hosts.iter().enumerate() {
-            let Some(view) = host.view().filter(|_| host.is_active()) else {
+            let observes = host.is_active() && index != of && only.is_none_or(|it| it == index);
+            let Some(view) = host.view().filter(|_| observes) else {
                 continue;
             };
-            if index == of || only.is_some_and(|only| only != index) {
-                continue;
-            }
-            let held = view.membership().member(id);
-            let held = held.as_ref();
-            match held.is_some_and(|held| matches_belief(held, belief, present)) {
-                true => agree.push(host.id),
-                false => {
-                    let held_as = held.map_or("unknown", |held| expect::belief(held.state));
-                    differ.push(format!("{held_as} on {}", host.id));
-                }
+            match view.membership().member(id) {
+                Some(held) if matches_belief(&held, belief, present) => agree += 1,
+                Some(held) => differ.push(format!("{} on {}", expect::belief(held.state), host.id)),
+                None => differ.push(format!("unknown on {}", host.id)),
             }
         }
-        let holds = match by {
-            Observers::Somewhere => !agree.is_empty(),
-            Observers::Everywhere | Observers::On(_) => differ.is_empty() && !agree.is_empty(),
-        };
-        match (holds, differ.is_empty()) {
-            (true, _) => Ok(format!("on {} nodes", agree.len())),
-            (false, true) => Err("no observer runs".to_string()),
-            (false, false) => Err(format!("{id} is {}", differ.join(", "))),
+        if agree > 0 && (differ.is_empty() || matches!(by, Observers::Somewhere)) {
+            Ok(format!("on {agree} nodes"))
+        } else if differ.is_empty() {
+            Err("no observer runs".to_string())
+        } else {
+            Err(format!("{id} is {}", differ.join(", ")))
         }
     }
 

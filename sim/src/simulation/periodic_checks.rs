@@ -91,8 +91,8 @@ impl Simulation {
             verify!(self: leader_steps_down.check(self.now, id, contact));
         }
         let witnesses = self.witnesses();
-        for witness in &witnesses {
-            let (witness, targets) = (*witness, self.transfer_targets_of(*witness, &witnesses));
+        for &witness in &witnesses {
+            let targets = self.transfer_targets_of(witness, &witnesses);
             verify!(self: witnesses_transfer_leadership.check(self.now, witness, &targets));
         }
     }
@@ -275,7 +275,7 @@ impl Simulation {
             let catches_up = host.config.rebuild || !host.view().is_some_and(is_empty);
             let missing = self.missing(index, |at, commit| settled && catches_up || at <= commit);
             // The lowest index, so that a node's lag does not hide a loss.
-            if let (Some(at), Some(view)) = (missing.iter().min(), self.hosts[index].view()) {
+            if let (Some(at), Some(view)) = (missing.first(), self.hosts[index].view()) {
                 let checker = &self.checkers.acknowledged_survive;
                 let what = checker.describe_missing(view.me().node, *at, view.raft().commit());
                 self.verify("acknowledged_survive", Err(what));
@@ -285,27 +285,23 @@ impl Simulation {
 
     /// Counts the acknowledged writes that a node has committed past without, or that no node has.
     pub(super) fn lost(&self) -> u64 {
-        let hosts = || 0..self.hosts.len();
-        let beyond = |at, commit| at <= commit;
-        let mut lost: BTreeSet<LogIndex> = hosts()
-            .flat_map(|index| self.missing(index, beyond))
-            .collect();
-        let runs = |index: &usize| self.hosts[*index].process.is_some();
-        let nowhere = hosts()
-            .filter(runs)
-            .map(|index| self.missing(index, |_, _| true));
-        let nowhere = nowhere.map(|missing| missing.into_iter().collect::<BTreeSet<_>>());
-        let Some(nowhere) = nowhere.reduce(|one, two| &one & &two) else {
+        let running = || (0..self.hosts.len()).filter(|it| self.hosts[*it].process.is_some());
+        let lacked = running().map(|index| self.missing(index, |_, _| true));
+        let Some(mut lost) = lacked.reduce(|one, two| &one & &two) else {
             return self.checkers.acknowledged_survive.count();
         };
-        lost.extend(nowhere);
+        lost.extend(running().flat_map(|index| self.missing(index, |at, commit| at <= commit)));
         lost.len() as u64
     }
 
     /// The acknowledged writes that a running node lacks, filtered by `should(index, commit)`.
-    fn missing(&self, index: usize, should: impl Fn(LogIndex, LogIndex) -> bool) -> Vec<LogIndex> {
+    fn missing(
+        &self,
+        index: usize,
+        should: impl Fn(LogIndex, LogIndex) -> bool,
+    ) -> BTreeSet<LogIndex> {
         let Some(raft) = self.hosts[index].view().map(|it| it.raft()) else {
-            return Vec::new();
+            return BTreeSet::new();
         };
         let commit = raft.commit();
         let has = |at: LogIndex| {
