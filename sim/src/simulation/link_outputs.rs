@@ -50,9 +50,8 @@ pub(crate) enum SessionOutput {
         send: Option<(u64, bool)>,
         cost: usize,
     },
-    Reply {
-        send: Option<(u64, bool)>,
-    },
+    /// A reply, with the same content as `send`.
+    Reply(Option<(u64, bool)>),
     Acked {
         priority: Priority,
         number: u64,
@@ -138,9 +137,7 @@ impl LinkOutputs {
                 send: sends::read(body),
                 cost,
             },
-            Output::Reply { body, .. } => SessionOutput::Reply {
-                send: sends::read(body),
-            },
+            Output::Reply { body, .. } => SessionOutput::Reply(sends::read(body)),
             Output::Acked { priority, number } => SessionOutput::Acked { priority, number },
             Output::StreamOpened { stream, total, .. } => SessionOutput::Opened {
                 stream,

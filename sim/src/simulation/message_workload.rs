@@ -53,8 +53,8 @@ const LATE_NS: RangeInclusive<u64> = 200_000_000..=8_000_000_000;
 const SLOW_PIECES: u64 = 40;
 /// A reader that refuses a stream picks its byte limit below this.
 const REFUSED_BYTES: u64 = 200_000;
-/// The longest reply.
-const REPLY_BYTES: u64 = 3_000;
+/// The lengths of replies.
+const REPLY_BYTES: RangeInclusive<u64> = sends::ID_BYTES as u64..=3_000;
 
 /// The state that all senders and readers share.
 pub(super) struct MessageWorkload {
@@ -207,24 +207,22 @@ struct EndpointContext<'a> {
     senders: &'a mut [Sender],
     large: &'a mut BTreeSet<u64>,
     traffic: &'a mut Traffic<Waiter>,
-    random: &'a mut Random,
+    shared: &'a mut MessageWorkload,
     checkers: &'a mut Checkers,
     trace: &'a mut Trace,
     marks: &'a mut Marks,
-    serial: &'a mut u64,
-    violations: &'a mut Vec<(&'static str, String)>,
 }
 
 impl EndpointContext<'_> {
     fn verify(&mut self, checker: &'static str, verdict: Verdict) {
-        self.violations
-            .extend(verdict.err().map(|what| (checker, what)));
+        let violation = verdict.err().map(|what| (checker, what));
+        self.shared.violations.extend(violation);
     }
 
     /// Allocates a send id. Its low two bits hold the priority class.
     fn number(&mut self, class: Priority) -> u64 {
-        *self.serial += 1;
-        (*self.serial << 2) | class.index() as u64
+        self.shared.serial += 1;
+        (self.shared.serial << 2) | class.index() as u64
     }
 
     /// Reports the outcome of a send to the checkers.
@@ -264,12 +262,10 @@ impl Simulation {
             senders: &mut own.senders,
             large: &mut own.large,
             traffic: process.sessions.get_mut(to)?,
-            random: &mut self.message_workload.random,
+            shared: &mut self.message_workload,
             checkers: &mut self.checkers,
             trace: &mut self.trace,
             marks: &mut self.marks,
-            serial: &mut self.message_workload.serial,
-            violations: &mut self.message_workload.violations,
         })
     }
 
@@ -321,13 +317,10 @@ impl Simulation {
         }
         own.sends += 1;
         // One large send at a time is enough to fill a connection.
-        let spec = Senders {
-            large_permille: match process.workload.large.is_empty() {
-                true => spec.large_permille,
-                false => 0,
-            },
-            ..*spec
-        };
+        let mut spec = *spec;
+        if !process.workload.large.is_empty() {
+            spec.large_permille = 0;
+        }
         let choice = sends::choose(&spec, &mut self.message_workload.random);
         let other = (host + 1 + self.message_workload.random.index(hosts - 1)) % hosts;
         if choice.kind != Kind::Broadcast {
@@ -339,19 +332,15 @@ impl Simulation {
     }
 
     /// Queues a send to another host. `on_workload_turn` submits it later in the same turn.
-    fn begin(&mut self, choice: Choice, host: usize, to: usize, sender: usize) {
-        let has_session = self.hosts[host].process.as_ref();
-        let has_session = has_session.is_some_and(|it| it.sessions.get(to).is_some());
+    fn begin(&mut self, mut choice: Choice, host: usize, to: usize, sender: usize) {
         self.totals.sends += 1;
-        if !has_session {
+        let process = self.hosts[host].process.as_ref();
+        if process.and_then(|it| it.sessions.get(to)).is_none() {
             return;
         }
         self.dial_for(host, to);
         let credit = self.hosts[host].config.transport.credit_bytes;
-        let choice = Choice {
-            len: choice.len.min(LARGE_CREDITS * credit),
-            ..choice
-        };
+        choice.len = choice.len.min(LARGE_CREDITS * credit);
         let is_large = choice.len > LARGE_BYTES;
         let is_timed =
             self.is_network_stable() && !is_large && !self.is_slow_reader(host, to, choice.class);
@@ -384,15 +373,11 @@ impl Simulation {
 
     /// Dials the other host if no connection carries their session.
     fn dial_for(&mut self, host: usize, to: usize) {
-        if self.carrier(host, to).is_some() {
-            return;
-        }
-        let now = self.now;
-        let Some(context) = self.endpoint_context(host, to) else {
-            return;
-        };
-        if now >= context.endpoint.dialed + DIAL_AGAIN_NS {
-            context.endpoint.dialed = now;
+        if self.carrier(host, to).is_none()
+            && let Some(context) = self.endpoint_context(host, to)
+            && context.now >= context.endpoint.dialed + DIAL_AGAIN_NS
+        {
+            context.endpoint.dialed = context.now;
             self.dial_host(host, to, None);
         }
     }
@@ -435,15 +420,12 @@ impl Simulation {
             context.take(inward, output);
             return self.verify_workload();
         }
-        let SessionOutput::Message { priority, cost, .. } = output else {
-            return;
-        };
-        let Some(process) = self.hosts[host].process.as_mut() else {
-            return;
-        };
-        if let Some(traffic) = process.sessions.get_mut(to) {
-            let session = &mut traffic.session;
-            session.consume(process.clock.at(self.now), priority, cost);
+        if let SessionOutput::Message { priority, cost, .. } = output
+            && let Some(process) = &mut self.hosts[host].process
+            && let Some(traffic) = process.sessions.get_mut(to)
+        {
+            let now = process.clock.at(self.now);
+            traffic.session.consume(now, priority, cost);
         }
     }
 
@@ -581,8 +563,8 @@ impl EndpointContext<'_> {
             }
             Kind::Request => {
                 let body = &sends::body(id, choice.len);
-                let deadline = now + Duration::from_nanos(self.random.within(DEADLINE_NS));
-                let waiter = Waiter::Requester(id);
+                let timeout = Duration::from_nanos(self.shared.random.within(DEADLINE_NS));
+                let (deadline, waiter) = (now + timeout, Waiter::Requester(id));
                 let (request, number) = self.traffic.request(now, place, deadline, body, waiter)?;
                 self.check_submitted(class, number, before, false);
                 let waiter = Waiter::Checkers(id);
@@ -605,7 +587,7 @@ impl EndpointContext<'_> {
         let direction = (self.channel, self.traffic.session.id());
         let checker = &mut self.checkers.arrives_once;
         checker.opened(direction, stream, written);
-        let gives_up_at = choice.is_cancelled.then(|| self.random.index(len));
+        let gives_up_at = choice.is_cancelled.then(|| self.shared.random.index(len));
         let outgoing = Outgoing {
             id,
             len,
@@ -741,16 +723,18 @@ impl EndpointContext<'_> {
                 cost,
                 ..
             } => {
-                self.note_arrival(send, channel, Flow::Plain);
-                match send {
-                    Some(_) => self.receive(channel, priority, cost, request),
-                    None => self.traffic.session.consume(self.local, priority, cost),
-                }
+                let Some((id, is_whole)) = send else {
+                    return self.traffic.session.consume(self.local, priority, cost);
+                };
+                let flow = Flow::Plain(class_of(id));
+                verify!(self: arrives_once.arrived(id, channel, flow, is_whole));
+                self.receive(channel, priority, cost, request);
             }
-            SessionOutput::Reply { send } => {
-                self.note_arrival(send, channel, Flow::Replies);
+            SessionOutput::Reply(Some((id, is_whole))) => {
+                let flow = Flow::Replies(class_of(id));
+                verify!(self: arrives_once.arrived(id, channel, flow, is_whole));
             }
-            SessionOutput::Acked { .. } => {}
+            SessionOutput::Reply(None) | SessionOutput::Acked { .. } => {}
             SessionOutput::Opened { stream, is_long } => self.on_opened(inward, stream, is_long),
             SessionOutput::Data {
                 stream,
@@ -765,24 +749,11 @@ impl EndpointContext<'_> {
         }
     }
 
-    fn note_arrival(
-        &mut self,
-        send: Option<(u64, bool)>,
-        channel: Channel,
-        flow: impl Fn(Priority) -> Flow,
-    ) {
-        let Some((id, is_whole)) = send else {
-            return;
-        };
-        let flow = flow(class_of(id));
-        verify!(self: arrives_once.arrived(id, channel, flow, is_whole));
-    }
-
     /// Consumes a message or request at once, or queues it if the reader of its class is slow.
     fn receive(&mut self, channel: Channel, class: Priority, cost: usize, request: Option<u64>) {
         let inbox = &mut self.endpoint.inboxes[class.index()];
-        if !inbox.is_slow(self.now) && self.random.chance(self.spec.slow_permille) {
-            inbox.closed_until = self.now + self.random.within(STOPS_NS);
+        if !inbox.is_slow(self.now) && self.shared.random.chance(self.spec.slow_permille) {
+            inbox.closed_until = self.now + self.shared.random.within(STOPS_NS);
             self.marks.hit(Mark::ReaderStopped);
             let flow = Flow::Plain(class);
             self.checkers.slow_reader_alone.slowed(channel, flow);
@@ -799,7 +770,7 @@ impl EndpointContext<'_> {
         let Some(request) = request else {
             return;
         };
-        let len = self.random.within(sends::ID_BYTES as u64..=REPLY_BYTES);
+        let len = self.shared.random.within(REPLY_BYTES);
         let (reply, len) = (self.number(class), usize::try_from(len).unwrap_or(0));
         self.checkers.sends_end.begun(reply, self.me, self.now, 0);
         self.checkers.arrives_once.sent(reply);
@@ -847,14 +818,15 @@ impl EndpointContext<'_> {
 
     fn on_opened(&mut self, inward: Direction, stream: u16, is_long: bool) {
         let written = self.checkers.arrives_once.take_opened(inward, stream);
-        let pace = match self.random.chance(self.spec.slow_permille) {
+        let random = &mut self.shared.random;
+        let pace = match random.chance(self.spec.slow_permille) {
             false => Pace::Prompt,
             // A long message is accepted whole or refused at once.
             true if is_long => Pace::Refuses(0),
-            true => match self.random.below(3) {
+            true => match random.below(3) {
                 0 => Pace::Slow,
-                1 => Pace::Late(self.now + self.random.within(LATE_NS)),
-                _ => Pace::Refuses(usize::try_from(self.random.below(REFUSED_BYTES)).unwrap_or(0)),
+                1 => Pace::Late(self.now + random.within(LATE_NS)),
+                _ => Pace::Refuses(usize::try_from(random.below(REFUSED_BYTES)).unwrap_or(0)),
             },
         };
         if let (Some(Written { id, .. }), true) = (written, pace != Pace::Prompt) {
