@@ -72,17 +72,14 @@ impl Checker {
     /// # Errors
     /// A command has been unanswered for too long.
     pub fn check(&self, now: u64) -> Verdict {
-        let is_late = |node, (since, longer): (u64, u64)| {
-            now - since > self.bound_ns + longer + self.extra_ns.of(node)
-        };
-        let mut open = self.open.iter();
-        match open.find(|((node, _), wait)| is_late(*node, **wait)) {
-            None => Ok(()),
-            Some(((node, ticket), (since, _))) => Err(format!(
+        for (&(node, ticket), &(since, longer)) in &self.open {
+            must!(
+                now - since <= self.bound_ns + longer + self.extra_ns.of(node),
                 "{node} has left {ticket:?} unanswered for {} ms",
                 (now - since) / 1_000_000
-            )),
+            )?;
         }
+        Ok(())
     }
 }
 

@@ -156,18 +156,13 @@ impl Checkers {
 fn time_to_notice(config: &ValidConfig) -> u64 {
     let (own, lan) = (&config.membership, membership::Config::LAN);
     // The suspicion timeout is a product of these three.
-    let time = crash_is_noticed::BOUND_NS;
-    let time = grown(time, ns(own.probe_interval), ns(lan.probe_interval));
-    let time = grown(
-        time,
-        own.suspicion_permille.into(),
-        lan.suspicion_permille.into(),
-    );
-    grown(
-        time,
-        own.suspicion_stretch.into(),
-        lan.suspicion_stretch.into(),
-    )
+    let factors = [
+        (ns(own.probe_interval), ns(lan.probe_interval)),
+        (own.suspicion_permille.into(), lan.suspicion_permille.into()),
+        (own.suspicion_stretch.into(), lan.suspicion_stretch.into()),
+    ];
+    let grow = |time, (own, lan)| grown(time, own, lan);
+    factors.into_iter().fold(crash_is_noticed::BOUND_NS, grow)
 }
 
 /// A drift beyond what the constants allow for.

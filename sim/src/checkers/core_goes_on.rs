@@ -50,13 +50,12 @@ impl Checker {
     /// The core has a quorum and has decided no write within the bound.
     pub fn check(&self, now: u64) -> Verdict {
         let since = self.since.filter(|_| self.core.has_quorum());
-        match since.filter(|since| now - since > self.bound_ns + self.extra_ns) {
-            None => Ok(()),
-            Some(since) => Err(format!(
-                "no write decided {} ms after a majority of the voters was mended",
-                (now - since) / 1_000_000
-            )),
-        }
+        let waited = since.map_or(0, |since| now - since);
+        must!(
+            waited <= self.bound_ns + self.extra_ns,
+            "no write decided {} ms after a majority of the voters was mended",
+            waited / 1_000_000
+        )
     }
 }
 

@@ -63,15 +63,13 @@ impl Checker {
     /// # Errors
     /// The bound has passed.
     pub fn healed(&self, since: u64, nodes: usize, partitioned: Option<NodeId>) -> Verdict {
-        match partitioned {
-            Some(node) if since > healed_ns(nodes).saturating_add(self.extra_ns) => {
-                let millis = since / 1_000_000;
-                Err(format!(
-                    "{node} still reports a partition {millis} ms after the member lists agreed"
-                ))
-            }
-            Some(_) | None => Ok(()),
-        }
+        partitioned.map_or(Ok(()), |node| {
+            must!(
+                since <= healed_ns(nodes).saturating_add(self.extra_ns),
+                "{node} still reports a partition {} ms after the member lists agreed",
+                since / 1_000_000
+            )
+        })
     }
 }
 

@@ -127,12 +127,10 @@ impl DurableState {
     /// It does not recover all synced records followed by a prefix of the unsynced ones.
     pub fn recovered(&mut self, node: NodeId, found: &Durable) -> Verdict {
         let (found, synced) = (Disk::of(found), self.disk(node));
-        let boots = (synced.boot, found.boot);
+        let (old, new) = (synced.boot, found.boot);
         must!(
-            boots.0 <= boots.1,
-            "{node} has synced boot {}, but recovers boot {}",
-            boots.0,
-            boots.1
+            old <= new,
+            "{node} has synced boot {old}, but recovers boot {new}"
         )?;
         let mut model = synced.clone();
         while (model.vote, model.rebuild, model.base, &model.log)

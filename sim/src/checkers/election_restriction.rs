@@ -14,14 +14,11 @@ pub type End = (Term, LogIndex);
 /// # Errors
 /// The candidate's log is less up to date than the voter's.
 pub fn check(voter: NodeId, own: End, candidate: NodeId, theirs: End) -> Verdict {
+    let ((own_term, own_last), (term, last)) = (own, theirs);
     must!(
         theirs >= own,
-        "{voter}, whose log ends at {} of term {}, grants a vote or pre-vote to {candidate}, whose \
-         log ends at {} of term {}",
-        own.1,
-        own.0,
-        theirs.1,
-        theirs.0
+        "{voter}, whose log ends at {own_last} of term {own_term}, grants a vote or pre-vote to \
+         {candidate}, whose log ends at {last} of term {term}"
     )
 }
 

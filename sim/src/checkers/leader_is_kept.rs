@@ -25,11 +25,7 @@ impl Checker {
 
     /// Forgets a node's contact with this leader.
     pub fn forget_leader(&mut self, node: NodeId, leader: NodeId) {
-        if self
-            .last_contact
-            .get(&node)
-            .is_some_and(|it| it.0 == leader)
-        {
+        if matches!(self.last_contact.get(&node), Some((last, _)) if *last == leader) {
             self.last_contact.remove(&node);
         }
     }

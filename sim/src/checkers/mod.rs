@@ -174,7 +174,9 @@ pub struct Checkers {
 impl Checkers {
     /// A process has started from the state on its disk. `lost` is the rebuild token if an earlier
     /// disk was lost, or may have been; the node then stays out of consensus for now.
-    pub fn started(&mut self, node: NodeId, found: &Durable, lost: Option<u64>) {
+    pub fn started(&mut self, boot: Peer, found: &Durable, lost: Option<u64>) {
+        let node = boot.node;
+        self.restarts_take_turns.started(boot);
         self.durable_state.started(node, found, lost);
         let client = lost.map(|token| demotion_request(node, token).0.0);
         self.rebuilding_nodes_are_passive.started(node, client);

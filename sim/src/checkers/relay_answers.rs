@@ -52,14 +52,13 @@ impl Checker {
     /// # Errors
     /// A request has been unanswered for too long.
     pub fn check(&self, now: u64) -> Verdict {
-        let is_late = |relay, since: u64| now - since > BOUND_NS + self.extra_ns.of(relay);
-        let mut open = self.open.iter();
-        match open.find(|((relay, _), (_, since))| is_late(*relay, *since)) {
-            None => Ok(()),
-            Some(((relay, requester), (probe, _))) => Err(format!(
+        for (&(relay, requester), &(probe, since)) in &self.open {
+            must!(
+                now - since <= BOUND_NS + self.extra_ns.of(relay),
                 "{relay} never answered the indirect probe {probe} of {requester}"
-            )),
+            )?;
         }
+        Ok(())
     }
 }
 

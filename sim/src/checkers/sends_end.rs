@@ -109,15 +109,15 @@ impl Checker {
     /// # Errors
     /// A send has had no outcome for too long.
     pub fn check(&self, now: u64, healed: u64) -> Verdict {
-        let is_late =
-            |open: &Open| now.saturating_sub(open.since.max(healed)) > BOUND_NS + open.longer;
-        let Some((id, open)) = self.open.iter().find(|(_, open)| is_late(open)) else {
-            return Ok(());
-        };
-        let (since, sender) = (open.since / 1_000_000, open.sender.node);
-        Err(format!(
-            "send {id} of {sender}, begun at {since} ms, has not ended"
-        ))
+        for (id, open) in &self.open {
+            must!(
+                now.saturating_sub(open.since.max(healed)) <= BOUND_NS + open.longer,
+                "send {id} of {}, begun at {} ms, has not ended",
+                open.sender.node,
+                open.since / 1_000_000
+            )?;
+        }
+        Ok(())
     }
 }
 

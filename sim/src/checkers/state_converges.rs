@@ -40,22 +40,19 @@ impl Checker {
         oldest_gap: impl FnOnce() -> Option<u64>,
     ) -> Verdict {
         let first = digests.next();
-        let other = digests.find(|(_, digest)| first.is_some_and(|(_, first)| first != *digest));
+        let other = first.and_then(|(_, first)| digests.find(|(_, digest)| *digest != first));
+        let (Some((one, _)), Some((other, _))) = (first, other) else {
+            self.equal_at = since;
+            return Ok(());
+        };
         self.equal_at = self.equal_at.min(since);
         let (differs_for, bound) = (since - self.equal_at, bound_ns(nodes) + self.extra_ns);
-        let is_late = differs_for > bound && oldest_gap().is_none_or(|gap| gap > bound);
-        match (first, other) {
-            (Some((one, _)), Some((other, _))) if is_late => Err(format!(
-                "{one} and {other} have had different gossip states for {} ms, although the member \
-                 lists agree",
-                differs_for / 1_000_000
-            )),
-            (_, None) => {
-                self.equal_at = since;
-                Ok(())
-            }
-            (_, Some(_)) => Ok(()),
-        }
+        must!(
+            differs_for <= bound || oldest_gap().is_some_and(|gap| gap <= bound),
+            "{one} and {other} have had different gossip states for {} ms, although the member \
+             lists agree",
+            differs_for / 1_000_000
+        )
     }
 }
 

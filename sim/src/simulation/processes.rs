@@ -70,9 +70,8 @@ impl Simulation {
         mutants::activate(self.plan.mutant.as_deref());
         let node = start.node();
         let raft = node.view().raft();
-        self.checkers
-            .started(host.id, &start.durable, raft.rebuild_token());
-        self.checkers.restarts_take_turns.started(node.view().me());
+        let (me, lost) = (node.view().me(), raft.rebuild_token());
+        self.checkers.started(me, &start.durable, lost);
         let (commit, voters) = (raft.commit(), raft.voters().clone());
         let boot = host.boot;
         // A host whose log is new must not keep a state that was built from the old log.

@@ -28,12 +28,9 @@ impl Simulation {
             && actions.iter().any(is_about_voters)
         {
             process.voters = process.node.view().raft().voters().clone();
-            let (id, checkers) = (Host::id_of(index), &mut self.checkers);
-            checkers
-                .core_goes_on
-                .core
-                .observe_voters(id, &process.voters);
-            checkers.progress.core.observe_voters(id, &process.voters);
+            let (id, voters) = (Host::id_of(index), &process.voters);
+            self.checkers.core_goes_on.core.observe_voters(id, voters);
+            self.checkers.progress.core.observe_voters(id, voters);
         }
         for (at, command) in commands {
             self.observe_role(at, &command);
