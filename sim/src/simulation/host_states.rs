@@ -60,19 +60,16 @@ impl Simulation {
     /// Whether a message may reach the node. Like the runtime, this rejects a command that a
     /// non-voter forwards and the state machine cannot apply.
     pub(super) fn host_can_read(&self, host: usize, from: usize, message: &Message) -> bool {
-        let Message::Control(message) = message else {
-            return true;
-        };
-        let process = self.hosts[host].process.as_ref();
-        let (Some(command), Some(process)) = (message.machine_command(), process) else {
-            return true;
-        };
-        let MachineOperation::Apply(data) = &command.operation else {
-            return true;
-        };
-        let voters = process.node.view().raft().voters();
-        voters.contains(self.hosts[from].id)
-            || command.machine == name() && process.host_state.can_apply(data)
+        if let Message::Control(message) = message
+            && let Some(command) = message.machine_command()
+            && let MachineOperation::Apply(data) = &command.operation
+            && let Some(process) = &self.hosts[host].process
+        {
+            let voters = process.node.view().raft().voters();
+            return voters.contains(self.hosts[from].id)
+                || command.machine == name() && process.host_state.can_apply(data);
+        }
+        true
     }
 
     pub(super) fn on_machine_work(&mut self, index: usize, work: &MachineWork) {

@@ -58,7 +58,9 @@ use quorate_core::id::{LinkId, NodeId, RoleName, Ticket};
 use quorate_core::membership::{Notice::JoinRejected, Reason};
 use quorate_core::node::{Action, Command, Event, ValidConfig, View};
 use quorate_core::notice::Notice;
+use quorate_core::raft::Message::VoteReply;
 use quorate_core::seed::{Random, Seed, Stream};
+use quorate_core::wire::Message;
 
 use self::clients::Clients;
 use self::expectations::{History, Tracker};
@@ -71,7 +73,6 @@ use self::message_workload::MessageWorkload;
 use self::periodic_checks::CHECK_INTERVAL_NS;
 use self::plan_commands::CommandResult;
 pub(crate) use self::plan_commands::{RESTART_MS, is_plan_ticket};
-use self::raft_observer::vote_sent;
 use self::readers::{Reader, Readers};
 use self::services::Services;
 use crate::checkers::durable_state::vote_of;
@@ -584,7 +585,7 @@ impl Simulation {
                 let altered = self.altered(index);
                 let sent = altered.as_ref().unwrap_or(message);
                 self.transmit(index, link, message.priority(), sent);
-                return vote_sent(action).is_some()
+                return matches!(message, Message::Raft(VoteReply(reply)) if reply.granted)
                     && self.count_down(index, |moment| matches!(moment, CrashPoint::VoteSent(_)));
             }
             Action::Dial { address, expected } => {
@@ -639,13 +640,13 @@ impl Simulation {
 
     /// Reacts to a notice as a host does. Returns true if the process must end after this step.
     fn on_notice(&mut self, index: usize, notice: &Notice) -> bool {
-        if self.note_restart(index, notice) {
-            return true;
-        }
         if let Notice::Membership(JoinRejected { reason, .. }) = notice
             && let Reason::Level(_) = reason
         {
             return self.on_incompatible(index);
+        }
+        if self.note_restart(index, notice) {
+            return true;
         }
         self.note_services(index, notice);
         if let Some(peer) = notice.lost_peer() {

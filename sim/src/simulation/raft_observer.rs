@@ -2,12 +2,12 @@
 //! a leader appends.
 
 use quorate_core::control::{Command, Envelope, PlacementCommand};
-use quorate_core::id::{Epoch, LogIndex, NodeId, RoleName, Term};
+use quorate_core::id::{Epoch, LogIndex, RoleName};
 use quorate_core::node::Action;
 use quorate_core::notice::Notice;
-use quorate_core::raft::{self, Entry, Role, SoftState};
+use quorate_core::raft::{Entry, Role, SoftState};
 use quorate_core::voters::Voters;
-use quorate_core::wire::{Message, codec};
+use quorate_core::wire::codec;
 
 use super::Simulation;
 use super::host::Host;
@@ -77,9 +77,8 @@ impl Simulation {
             return None;
         }
         let waiting = raft.commit().0 + 1..=entry.index.0;
-        let waiting = waiting.filter_map(|at| raft.entry(LogIndex(at)));
         let mut backlog = Backlog::default();
-        for entry in waiting {
+        for entry in waiting.filter_map(|at| raft.entry(LogIndex(at))) {
             backlog.entries += 1;
             backlog.bytes += entry.data.len();
         }
@@ -290,17 +289,4 @@ impl Simulation {
             _ => {}
         }
     }
-}
-
-/// The term and candidate of the vote that an action sends, if any.
-pub(super) fn vote_sent(action: &Action) -> Option<(Term, NodeId)> {
-    let Action::Send {
-        to,
-        message: Message::Raft(raft::Message::VoteReply(reply)),
-        ..
-    } = action
-    else {
-        return None;
-    };
-    reply.granted.then_some((reply.term, *to))
 }

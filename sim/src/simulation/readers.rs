@@ -170,12 +170,8 @@ impl Simulation {
 
     fn on_register(&mut self, asked: &Asked, register: Option<&Register>) {
         let (of, least) = (asked.register, asked.least);
-        let bytes = register.map(|it| <[u8; 8]>::try_from(&*it.value));
-        let value = match bytes {
-            None => 0,
-            Some(Ok(bytes)) => u64::from_le_bytes(bytes),
-            Some(Err(_)) => u64::MAX,
-        };
+        let number = |it: &Register| (*it.value).try_into().map_or(u64::MAX, u64::from_le_bytes);
+        let value = register.map_or(0, number);
         let written = self.clients.all[of].request;
         self.totals.reads += 1;
         self.marks.hit(Mark::ReadConfirmed);

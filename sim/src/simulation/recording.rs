@@ -17,10 +17,9 @@ impl Simulation {
 
     /// Stops recording and returns the record.
     pub(crate) fn take_record(&mut self) -> Option<Record> {
-        self.record.take().map(|mut record| {
-            record.end_ns = self.now;
-            *record
-        })
+        let mut record = *self.record.take()?;
+        record.end_ns = self.now;
+        Some(record)
     }
 
     /// Records changes to pauses, slow disks and cut links. Called after each event.

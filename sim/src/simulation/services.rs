@@ -447,10 +447,8 @@ impl Simulation {
         operations: &[Payload],
     ) -> Vote {
         let read = |at: usize| {
-            let bytes = operations.first().and_then(|it| it.get(at..at + 8));
-            bytes
-                .and_then(|it| <[u8; 8]>::try_from(it).ok())
-                .unwrap_or_default()
+            let rest = operations.first().and_then(|it| it.get(at..));
+            *rest.and_then(|it| it.first_chunk()).unwrap_or(&[0; 8])
         };
         let (transfer, amount) = (u64::from_le_bytes(read(0)), i64::from_le_bytes(read(8)));
         // Other transfers may be refused once and accepted when they are retransmitted.
@@ -476,22 +474,15 @@ impl Simulation {
         Vote::Yes
     }
 
-    fn finish_transfer(
-        &mut self,
-        index: usize,
-        transaction: TransactionId,
-        commits: bool,
-    ) -> Option<()> {
+    fn finish_transfer(&mut self, index: usize, transaction: TransactionId, commits: bool) {
         let host = &mut self.hosts[index];
-        let prepared = host.account.prepared.remove(&transaction)?;
-        if prepared.transfer >= FORGED_TRANSFERS {
-            return None;
+        let prepared = host.account.prepared.remove(&transaction);
+        if let Some(prepared) = prepared.filter(|it| it.transfer < FORGED_TRANSFERS) {
+            if commits {
+                host.account.balance += prepared.amount;
+            }
+            verify!(self: transfers_agree.finished(prepared.transfer, host.id, commits));
         }
-        if commits {
-            host.account.balance += prepared.amount;
-        }
-        verify!(self: transfers_agree.finished(prepared.transfer, host.id, commits));
-        Some(())
     }
 
     fn on_transfer_ended(&mut self, transfer: u64, outcome: &Outcome) {
@@ -515,11 +506,9 @@ impl Simulation {
         }
         for index in 0..self.hosts.len() {
             let host = &self.hosts[index];
-            if host.is_stalled() {
-                continue;
-            }
             let oldest = host.account.prepared.values().min_by_key(|it| it.since);
-            let (Some(oldest), Some(process)) = (oldest, &host.process) else {
+            let process = host.process.as_ref().filter(|_| !host.is_stalled());
+            let (Some(oldest), Some(process)) = (oldest, process) else {
                 continue;
             };
             // A restarted process gets the full time again.
