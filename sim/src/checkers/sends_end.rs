@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use quorate_core::id::Peer;
 use quorate_core::transport;
-use serde::Serialize;
 
 use super::Verdict;
 
@@ -13,8 +12,7 @@ use super::Verdict;
 const BOUND_NS: u64 = 25_000_000_000;
 
 /// How a send ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
     /// It is acknowledged.
     Delivered,
