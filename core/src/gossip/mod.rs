@@ -501,9 +501,8 @@ impl Gossip {
     /// random, so that not all nodes send at once when all join at once.
     fn expedite_digest(&mut self, now: Time) {
         let due = now + self.random.span(DIGEST_SOON / 4, DIGEST_SOON);
-        let set = self.digest_timer.deadline(Wake::Digest);
-        if self.is_started && set.is_none_or(|set| set.at > due) {
-            self.digest_timer.set(due);
+        if self.is_started {
+            self.digest_timer.set_at_latest(due);
         }
     }
 
@@ -708,9 +707,7 @@ impl Gossip {
     fn announce_soon(&mut self, now: Time, node: NodeId) {
         if self.is_started {
             self.fresh.push(node);
-            if !self.announce_timer.is_set() {
-                self.announce_timer.set(now);
-            }
+            self.announce_timer.set_if_unset(now);
         }
     }
 

@@ -161,8 +161,8 @@ impl CommitAnnouncement {
 
     fn on_commit(&mut self, series_end: Time) {
         self.series_end = series_end;
-        if self.is_in_series && !self.timer.is_set() {
-            self.timer.set(series_end);
+        if self.is_in_series {
+            self.timer.set_if_unset(series_end);
         }
     }
 }
