@@ -222,7 +222,7 @@ impl Raft {
     /// Whether this node may campaign. It may as long as its removal is not known to be committed:
     /// it may hold entries that no other node has, and then only it can win (thesis §4.2.2).
     pub(super) fn may_campaign(&self) -> bool {
-        self.rebuild.is_none() && self.log.may_vote(self.me, self.commit)
+        self.rebuild.is_none() && self.is_voter_in_log(self.me)
     }
 
     /// Becomes learner or follower, as the voters in force and the commit index demand.

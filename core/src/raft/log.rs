@@ -28,7 +28,7 @@ impl Log {
         entries: Vec<Entry>,
     ) -> Log {
         let mut voters = Vec::from([(base, Voters::of(voters))]);
-        voters.extend(changes(&entries));
+        voters.extend(entries.iter().filter_map(change_in));
         Log {
             base,
             base_term: term,
@@ -145,9 +145,7 @@ impl Log {
 
     /// Puts the next entry at the end.
     pub(super) fn push(&mut self, entry: Entry) {
-        let voters = entry.voters.clone();
-        self.voters
-            .extend(voters.map(|voters| (entry.index, *voters)));
+        self.voters.extend(change_in(&entry));
         self.entries.push(entry);
     }
 
@@ -162,7 +160,7 @@ impl Log {
         let end = LogIndex(self.base.0 + at as u64);
         let removes_change = self.voters_at_end().0 > end;
         self.voters.retain(|(index, _)| *index <= end);
-        self.voters.extend(changes(entries));
+        self.voters.extend(entries.iter().filter_map(change_in));
         removes_change || self.voters_at_end().0 > end
     }
 
@@ -214,10 +212,9 @@ impl Log {
     }
 }
 
-/// The voter configurations in `entries`.
-fn changes(entries: &[Entry]) -> impl Iterator<Item = (LogIndex, Voters)> {
-    let changes = entries.iter();
-    changes.filter_map(|entry| Some((entry.index, Voters::clone(entry.voters.as_ref()?))))
+/// The voter configuration in an entry, if it has one.
+fn change_in(entry: &Entry) -> Option<(LogIndex, Voters)> {
+    Some((entry.index, Voters::clone(entry.voters.as_ref()?)))
 }
 
 /// The size of an entry without its command.

@@ -588,11 +588,7 @@ impl Raft {
             // Most answers find nothing left to commit, and need no count.
             return;
         }
-        let matched = |voter| match voter == self.me {
-            true => state.matched,
-            false => (state.followers.get(&voter)).map_or(LogIndex(0), |it| it.matched),
-        };
-        let held = self.voters.reached(matched);
+        let held = state.reached(&self.voters, (self.me, state.matched), |it| it.matched);
         let is_of_this_term = self.log.term_at(held) == Some(self.term);
         if held <= self.commit || !(is_of_this_term || mutant!(CommitOldTerm)) {
             return;

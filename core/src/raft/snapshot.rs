@@ -275,8 +275,8 @@ impl Raft {
     pub(super) fn on_compact(&mut self, index: LogIndex, state: Payload) {
         (self.compaction.is_pending, self.compaction.was_too_large) = (false, false);
         let last = self.snapshot_index();
-        let term = self.log.term_at(index).filter(|_| index <= self.commit);
-        let (Some(term), true) = (term, index > last) else {
+        let is_usable = index > last && index <= self.commit;
+        let Some(term) = self.log.term_at(index).filter(|_| is_usable) else {
             return;
         };
         let voters = self.log.voters_at(index).1.now().clone();
