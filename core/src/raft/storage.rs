@@ -92,7 +92,8 @@ impl Recovered {
             Record::Append { entries } => self.overwrite(entries),
             Record::LogTail { mut entries, .. } => {
                 // Keep later entries: a crash may have lost the records that repeat them.
-                let known = entries.iter().take_while(|it| self.holds(it)).count();
+                let is_known = |it: &&Entry| self.holds(it.index, it.term);
+                let known = entries.iter().take_while(is_known).count();
                 self.overwrite(entries.split_off(known));
             }
             Record::Snapshot(part) => self.add_part(&part),
@@ -138,27 +139,24 @@ impl Recovered {
         snapshot.map_or(LogIndex(0), |it| it.meta().index)
     }
 
-    fn holds(&self, entry: &Entry) -> bool {
-        let before = entry.index.0.checked_sub(self.base().0 + 1);
-        let at = before.and_then(|it| usize::try_from(it).ok());
-        let here = at.and_then(|at| self.log.get(at));
-        here.is_some_and(|here| here.term == entry.term)
+    /// Where the entry at `index` is or would be in `log`; `None` if the snapshot covers it.
+    fn position(&self, index: LogIndex) -> Option<usize> {
+        let offset = index.0.checked_sub(self.base().0 + 1)?;
+        Some(usize::try_from(offset).unwrap_or(usize::MAX))
+    }
+
+    fn holds(&self, index: LogIndex, term: Term) -> bool {
+        let entry = self.position(index).and_then(|at| self.log.get(at));
+        entry.is_some_and(|it| it.term == term)
     }
 
     /// Cuts the log where the entries begin and puts them there (Raft thesis §3.5: a conflicting
     /// entry removes itself and all that follow it).
     fn overwrite(&mut self, entries: Vec<Entry>) {
-        let base = self.base().0;
-        let first = entries.first().map_or(0, |entry| entry.index.0);
-        let next = base + self.log.len() as u64 + 1;
-        if first <= base || first > next {
-            return;
-        }
-        let kept = first - base - 1;
-        self.log
-            .truncate(usize::try_from(kept).unwrap_or(usize::MAX));
+        let first = entries.first().and_then(|it| self.position(it.index));
+        self.log.truncate(first.unwrap_or(usize::MAX));
         for entry in entries {
-            if entry.index.0 != base + self.log.len() as u64 + 1 {
+            if self.position(entry.index) != Some(self.log.len()) {
                 return;
             }
             self.log.push(entry);
@@ -180,13 +178,11 @@ impl Recovered {
     /// Installs a snapshot. Later entries stay if the log holds the snapshot's last entry.
     fn take(&mut self, snapshot: Snapshot) {
         let (index, term) = (snapshot.meta().index, snapshot.meta().term);
-        let Some(passed) = index.0.checked_sub(self.base().0).filter(|it| *it > 0) else {
+        let Some(last) = self.position(index) else {
             return;
         };
-        let passed = usize::try_from(passed).unwrap_or(usize::MAX);
-        let last = self.log.get(passed - 1);
-        if last.is_some_and(|entry| entry.term == term) {
-            self.log.drain(..passed);
+        if self.holds(index, term) {
+            self.log.drain(..=last);
         } else {
             self.log.clear();
         }
