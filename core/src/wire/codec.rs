@@ -56,15 +56,11 @@ pub enum DecodeError {
 /// Appends the bytes of `value`. The types of this project always encode; if one ever failed,
 /// `bytes` would be left as it was.
 pub fn encode<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
-    let before = bytes.len();
-    let written = bincode::serde::encode_into_writer(value, Append(bytes), CONFIG);
+    let written = try_encode(value, bytes);
     debug_assert!(
         written.is_ok(),
         "a value that cannot be encoded: {written:?}"
     );
-    if written.is_err() {
-        bytes.truncate(before);
-    }
 }
 
 /// Returns the bytes of `value`.
