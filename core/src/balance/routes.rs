@@ -264,14 +264,8 @@ impl<H> Routes<H> {
             ..Routes::new(self.viewpoint.clone(), self.began)
         };
         if strategy == Strategy::LocalityAware {
-            let (targets, own) = (
-                routes.snapshot.targets(),
-                self.viewpoint.datacenters.first(),
-            );
-            for target in targets
-                .iter()
-                .filter(|it| it.offer.datacenter.as_ref() == own)
-            {
+            let targets = routes.snapshot.targets().iter();
+            for target in targets.filter(|it| self.distance(it) != Distance::Far) {
                 *routes.senders.entry(target.zone.clone()).or_default() += 1;
             }
         }
@@ -689,16 +683,13 @@ impl<H> Routes<H> {
         let is_far = |index: usize| self.nodes[index].distance == Distance::Far;
         let returns = is_far(index) && !is_far(rival) && rival_verdict == Verdict::Fit;
         // An equal node must not look cheaper just because it has been idle.
-        let own = self.nodes[index].entry.load().latency();
-        let decay = self.nodes[rival].entry.load().decay(now, own);
+        let load = self.nodes[index].entry.load();
+        let decay = self.nodes[rival].entry.load().decay(now, load.latency());
         // One request counts for much at a small node, so both costs include one of that size.
-        let (by_connections, load) = (
-            self.weights.connections.into(),
-            self.nodes[index].entry.load(),
-        );
+        let by_connections = i32::from(self.weights.connections);
         let cost = |it: usize| self.nodes[it].entry.cost_with_one_of(load, by_connections);
         let moves = verdict == rival_verdict
-            && !self.nodes[index].entry.load().is_briefly_silent()
+            && !load.is_briefly_silent()
             && cost(index) - cost(rival) - decay > factor(self.weights, MOVING_MARGIN);
         (is_fit && !moves && !returns).then(|| self.picked([index; 2], None, context))
     }

@@ -188,10 +188,8 @@ fn owner_among(matches: &[Match<'_>], snapshot: &Snapshot) -> Owner {
     };
     let holder = |role: &&RoleName| snapshot.live_holder(role).filter(|it| offers(it, role));
     let holders = roles.iter().filter_map(holder);
-    match (
-        holders.max_by_key(|&(node, epoch)| (epoch, node)),
-        roles.first(),
-    ) {
+    let latest = holders.max_by_key(|&(node, epoch)| (epoch, node));
+    match (latest, roles.first()) {
         (Some(holder), _) => Owner::Node(holder),
         (None, Some(&role)) => Owner::Missing(role.clone()),
         (None, None) => Owner::Nobody,
