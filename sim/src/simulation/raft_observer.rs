@@ -2,7 +2,7 @@
 //! a leader appends.
 
 use quorate_core::control::{Command, Envelope, PlacementCommand};
-use quorate_core::id::{Epoch, LogIndex, RoleName};
+use quorate_core::id::{Epoch, LogIndex, Peer, RoleName};
 use quorate_core::node::Action;
 use quorate_core::notice::Notice;
 use quorate_core::raft::{Entry, Role, SoftState};
@@ -15,6 +15,9 @@ use crate::checkers::backlog_bounded::Backlog;
 use crate::checkers::committed_is_durable;
 use crate::checkers::exclusive_roles_wait::Belief;
 use crate::marks::Mark;
+
+/// A role's epoch and holder.
+type Grant = (Epoch, Option<Peer>);
 
 impl Simulation {
     /// Checks a step's changes to leadership, the log, the commit index and the voters.
@@ -32,8 +35,8 @@ impl Simulation {
             self.checkers.core_goes_on.core.observe_voters(id, voters);
             self.checkers.progress.core.observe_voters(id, voters);
         }
-        for (at, command) in commands {
-            self.observe_role(at, &command);
+        for (at, command, after) in commands {
+            self.observe_role(at, &command, after);
         }
         self.observe_lease(index);
     }
@@ -138,8 +141,9 @@ impl Simulation {
         Some(())
     }
 
-    /// Checks newly committed entries. Returns the commands that no node had committed before.
-    fn observe_committed(&mut self, index: usize) -> Vec<(LogIndex, Command)> {
+    /// Checks newly committed entries. Returns the commands that no node had committed before,
+    /// each with its role as it was then: a later command of the same step may change it again.
+    fn observe_committed(&mut self, index: usize) -> Vec<(LogIndex, Command, Option<Grant>)> {
         let mut commands = Vec::new();
         let host = &mut self.hosts[index];
         let (id, Some(process)) = (host.id, host.process.as_mut()) else {
@@ -176,9 +180,10 @@ impl Simulation {
                     let writes = &mut self.checkers.no_stale_epoch_write;
                     writes.apply(at, envelope.as_ref());
                     if let Some(envelope) = envelope {
+                        let after = moved_role(&envelope.command).map(|role| writes.role(role));
                         let rebuilds = &mut self.checkers.rebuilding_nodes_are_passive;
                         rebuilds.committed(envelope.client.0, at);
-                        commands.push((at, envelope.command));
+                        commands.push((at, envelope.command, after));
                     }
                 }
                 Ok(false) => {}
@@ -249,7 +254,7 @@ impl Simulation {
 
     /// Checks a newly committed command that grants or releases a role, or that gives a node its
     /// turn in a rolling restart.
-    fn observe_role(&mut self, index: LogIndex, command: &Command) {
+    fn observe_role(&mut self, index: LogIndex, command: &Command, after: Option<Grant>) {
         if let Command::Placement(PlacementCommand::RestartNode { plan, peer }) = command {
             self.marks.hit(Mark::RestartTurn);
             // A restarting node gives up its roles.
@@ -259,13 +264,10 @@ impl Simulation {
         if let Command::Placement(PlacementCommand::Drain { peer }) = command {
             return self.checkers.roles_stay.gone(*peer);
         }
-        let (Command::GrantRole { role, .. }
-        | Command::ReleaseRole { role, .. }
-        | Command::Placement(PlacementCommand::ExpireRole { role, .. })) = command
-        else {
+        let Some((role, after)) = moved_role(command).zip(after) else {
             return;
         };
-        match self.checkers.no_stale_epoch_write.role(role) {
+        match after {
             (epoch, Some(holder)) if epoch == Epoch(index.0) => {
                 let is_settled = *role != self.primary;
                 let leases = &self.checkers.exclusive_roles_wait;
@@ -289,4 +291,15 @@ impl Simulation {
             _ => {}
         }
     }
+}
+
+/// The role that a command grants, releases or expires.
+fn moved_role(command: &Command) -> Option<&RoleName> {
+    let (Command::GrantRole { role, .. }
+    | Command::ReleaseRole { role, .. }
+    | Command::Placement(PlacementCommand::ExpireRole { role, .. })) = command
+    else {
+        return None;
+    };
+    Some(role)
 }
