@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::gossip::{self, NodeState, Update};
 use quorate_core::health::PartitionStatus;
-use quorate_core::id::{Peer, Ticket};
+use quorate_core::id::{NodeId, Peer, Ticket};
 use quorate_core::membership::State;
 use quorate_core::node::{Action, Command, Event, View};
 use quorate_core::payload::Payload;
@@ -118,12 +118,24 @@ impl Simulation {
         if nodes <= CUT_CHECK_NODES_MAX {
             self.check_cuts();
         }
-        let all_are_up = self.hosts.iter().all(|host| host.process.is_some());
-        if self.now >= heal && agreed.is_some() && all_are_up {
-            // No node may keep reporting a partition.
-            let is_split = |it: &View<'_>| *it.health().status() != PartitionStatus::Whole;
+        if self.now >= heal && agreed.is_some() {
+            let is_split = |it: &View<'_>| !self.is_explained_by_stops(it.health().status());
             let first = self.views().find(is_split).map(|view| view.me().node);
             verify!(self: cut_is_seen.healed(since, nodes, first));
+        }
+    }
+
+    /// Whether a status reports no broken link. A node cannot tell stopped members from a group
+    /// that is cut off.
+    fn is_explained_by_stops(&self, status: &PartitionStatus) -> bool {
+        let is_stopped = |node: &NodeId| {
+            let host = self.hosts.get(Host::index_of(*node));
+            host.is_none_or(|it| it.process.is_none())
+        };
+        match status {
+            PartitionStatus::Whole => true,
+            PartitionStatus::Split { groups } => groups.iter().skip(1).flatten().all(is_stopped),
+            PartitionStatus::OneWay { .. } | PartitionStatus::Bridged { .. } => false,
         }
     }
 
