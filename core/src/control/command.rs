@@ -332,8 +332,8 @@ impl Command {
                 MachineOperation::Check { .. } => true,
             },
             Command::Placement(PlacementCommand::SetLease { lease, .. }) => *lease <= LEASE_MAX,
-            Command::Transactions(command) => return command.check(),
-            Command::Sessions(command) => return command.check(),
+            Command::Transactions(command) => command.is_within_bounds(),
+            Command::Sessions(command) => command.is_within_bounds(),
             Command::GrantRole { .. }
             | Command::ReleaseRole { .. }
             | Command::Barrier

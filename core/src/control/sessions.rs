@@ -21,7 +21,6 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::command::Refused;
 use crate::id::{Epoch, Peer};
 use crate::wire::codec;
 
@@ -148,8 +147,8 @@ impl SessionCommand {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), Refused> {
-        let fits = match self {
+    pub(super) fn is_within_bounds(&self) -> bool {
+        match self {
             SessionCommand::Start => true,
             SessionCommand::Place { buckets } => {
                 let is_possible = |it: &Placement| {
@@ -158,8 +157,7 @@ impl SessionCommand {
                 buckets.len() <= PLACED_MAX && buckets.iter().all(is_possible)
             }
             SessionCommand::Switchover { buckets, .. } => buckets.len() <= PLACED_MAX,
-        };
-        fits.then_some(()).ok_or(Refused::OutOfBounds)
+        }
     }
 }
 
@@ -300,6 +298,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
+    use crate::control::{Command, Refused};
     use crate::id::NodeId;
 
     fn peer(node: u64) -> Peer {
@@ -386,10 +385,11 @@ mod tests {
 
     #[test]
     fn impossible_placements_are_refused() {
+        let check = |it| Command::Sessions(it).check();
         let to_owner = place_moving(7, 0, [1, 2], Some(1));
-        assert_eq!(to_owner.check(), Err(Refused::OutOfBounds));
-        assert_eq!(place(7, 0, 1, 1).check(), Err(Refused::OutOfBounds));
-        assert_eq!(place(BUCKETS, 0, 1, 2).check(), Err(Refused::OutOfBounds));
-        assert_eq!(place(7, 0, 1, 2).check(), Ok(()));
+        assert_eq!(check(to_owner), Err(Refused::OutOfBounds));
+        assert_eq!(check(place(7, 0, 1, 1)), Err(Refused::OutOfBounds));
+        assert_eq!(check(place(BUCKETS, 0, 1, 2)), Err(Refused::OutOfBounds));
+        assert_eq!(check(place(7, 0, 1, 2)), Ok(()));
     }
 }

@@ -116,15 +116,14 @@ pub enum TransactionCommand {
 }
 
 impl TransactionCommand {
-    pub(super) fn check(&self) -> Result<(), Refused> {
-        let fits = match self {
+    pub(super) fn is_within_bounds(&self) -> bool {
+        match self {
             TransactionCommand::Open { .. } | TransactionCommand::Commit { .. } => true,
             TransactionCommand::Resolve { numbers, .. } => numbers.len() <= NUMBERS_MAX,
             TransactionCommand::Settle { before, except, .. } => {
                 except.len() <= NUMBERS_MAX && except.iter().all(|number| number < before)
             }
-        };
-        fits.then_some(()).ok_or(Refused::OutOfBounds)
+        }
     }
 }
 
@@ -619,6 +618,7 @@ mod tests {
             numbers,
             closes: false,
         };
+        let long = Command::Transactions(long);
         assert_eq!(long.check(), Err(Refused::OutOfBounds));
         let epoch = Epoch(5000);
         let transaction = TransactionId { epoch, number };
