@@ -213,7 +213,7 @@ impl Transactions {
         match command {
             TransactionCommand::Open { coordinator } => self.open(entry, *coordinator),
             TransactionCommand::Commit { transaction } => {
-                let decision = self.decide(*transaction, true, &mut 0)?;
+                let decision = self.decide(*transaction, Decision::Committed, &mut 0)?;
                 Ok(self.decided(transaction.epoch, [decision].into()))
             }
             TransactionCommand::Resolve {
@@ -228,7 +228,7 @@ impl Transactions {
                 let ids = numbers
                     .iter()
                     .map(|&number| TransactionId { epoch, number });
-                let decisions = ids.map(|id| self.decide(id, false, &mut room));
+                let decisions = ids.map(|id| self.decide(id, Decision::Aborted, &mut room));
                 let decisions = decisions.collect::<Result<_, _>>()?;
                 Ok(self.decided(epoch, decisions))
             }
@@ -318,12 +318,12 @@ impl Transactions {
             .for_each(|it| it.is_open = false);
     }
 
-    /// Records the decision, unless the transaction already has one, and returns the one in force.
+    /// Commits or aborts a transaction, unless it is decided, and returns the decision in force.
     /// `room` is how many more decisions fit before the limits need another check.
     fn decide(
         &mut self,
         id: TransactionId,
-        commits: bool,
+        wanted: Decision,
         room: &mut usize,
     ) -> Result<Decision, Refused> {
         if let Some(decision) = self.decision(id) {
@@ -338,12 +338,10 @@ impl Transactions {
         }
         *room -= 1;
         if let Some(coordinator) = self.coordinators.get_mut(&id.epoch) {
+            let commits = wanted == Decision::Committed;
             coordinator.decisions.insert(id.number, commits);
         }
-        Ok(match commits {
-            true => Decision::Committed,
-            false => Decision::Aborted,
-        })
+        Ok(wanted)
     }
 
     /// `None` while it is undecided.
