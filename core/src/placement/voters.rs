@@ -227,21 +227,17 @@ impl VoterManagement {
             return None;
         }
         let mut spares = self.spares(cluster);
-        if !dead.is_empty() && !spares.is_empty() {
-            let swap = swap(&spares, dead, dead.len().min(spares.len()), cluster);
-            if !swap.add.is_empty() {
-                return Some(swap);
-            }
-        }
         if !dead.is_empty() {
-            return shrink(dead, wanted, cluster);
+            let swap = swap(&spares, dead, dead.len().min(spares.len()), cluster);
+            return swap.or_else(|| shrink(dead, wanted, cluster));
         }
         if wanted == 1 && !self.kept_for.is_empty() {
             spares.retain(|it| self.kept_for.contains_key(&it.node));
         }
-        let grows = spares.len() >= wanted;
-        let growth = grows.then(|| swap(&spares, &BTreeSet::new(), wanted, cluster));
-        growth.filter(|growth| growth.add.len() == wanted)
+        if spares.len() < wanted {
+            return None;
+        }
+        swap(&spares, &BTreeSet::new(), wanted, cluster).filter(|growth| growth.add.len() == wanted)
     }
 
     /// The change that replaces this leader, if it is a witness and the only voter (I4).
@@ -250,8 +246,7 @@ impl VoterManagement {
         if !cluster.voters.is_only(me) || !cluster.is_live_witness(me) {
             return None;
         }
-        let swap = swap(&self.spares(cluster), cluster.voters.now(), 1, cluster);
-        (!swap.add.is_empty()).then_some(swap)
+        swap(&self.spares(cluster), cluster.voters.now(), 1, cluster)
     }
 
     /// The change that moves a vote out of a zone that has too many, once that has been possible
@@ -383,12 +378,13 @@ fn is_well_composed(change: &VoterChange, cluster: &Cluster<'_>) -> bool {
 }
 
 /// A change that promotes up to `count` live learners, and removes up to as many dead voters.
+/// `None` if it would promote none.
 fn swap(
     spares: &[Member],
     dead: &BTreeSet<NodeId>,
     count: usize,
     cluster: &Cluster<'_>,
-) -> VoterChange {
+) -> Option<VoterChange> {
     let mut add = BTreeSet::new();
     for _ in 0..count {
         // The learner with data whose zone has the fewest votes; the lowest id among equals.
@@ -405,18 +401,15 @@ fn swap(
         let remove = dead.iter().copied().take(add.len()).collect();
         VoterChange { add, remove }
     };
-    let change = change_to(add);
     // A live witness without a vote, if the learners with data leave a place open (I3).
-    let witness = spares.iter().find(|member| member.is_witness);
-    let Some(witness) = witness.filter(|_| change.add.len() < count) else {
-        return change;
-    };
-    let mut with_witness = change.add.clone();
-    with_witness.insert(witness.node);
-    let with_witness = change_to(with_witness);
-    let voters = cluster.voters.now().len() + with_witness.add.len() - with_witness.remove.len();
-    match !voters.is_multiple_of(2) && is_well_composed(&with_witness, cluster) {
-        true => with_witness,
-        false => change,
+    if add.len() < count
+        && let Some(witness) = spares.iter().find(|member| member.is_witness)
+    {
+        let change = change_to(add.iter().copied().chain([witness.node]).collect());
+        let voters = cluster.voters.now().len() + change.add.len() - change.remove.len();
+        if !voters.is_multiple_of(2) && is_well_composed(&change, cluster) {
+            return Some(change);
+        }
     }
+    (!add.is_empty()).then(|| change_to(add))
 }
