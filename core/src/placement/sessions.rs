@@ -86,13 +86,12 @@ impl SessionPlacement {
         let members = members.map(|it| (it.node, it)).collect();
         let mut plan = Plan::new(&members, buckets, now >= grace_end);
         let placement = cluster.state.placement();
-        let peers = members.values().map(Member::peer);
-        plan.draining = peers.filter(|it| placement.is_draining(*it)).collect();
-        let lags = |it: &Peer| is_stalled(cluster, *it) || review.is_behind(it.node);
+        let peers = || members.values().map(Member::peer);
+        plan.draining = peers().filter(|it| cluster.is_draining(*it)).collect();
         plan.in_doubt = review.outage.in_doubt(cluster).map(|it| it.0).collect();
-        plan.lagging = members.values().map(Member::peer).filter(lags).collect();
-        plan.stalled = plan.lagging.clone();
-        plan.stalled.retain(|it| is_stalled(cluster, *it));
+        plan.stalled = peers().filter(|it| is_stalled(cluster, *it)).collect();
+        plan.lagging = peers().filter(|it| review.is_behind(it.node)).collect();
+        plan.lagging.extend(&plan.stalled);
         if placement.pause.is_some() {
             *self = SessionPlacement::default();
             return self.propose(plan.replace_restarted(buckets), review);
@@ -202,14 +201,14 @@ impl<'a> Plan<'a> {
 
     /// Whether every holder is alive, follows the log and does not drain.
     fn are_holders_healthy(&self) -> bool {
-        let is_healthy = |peer: &Peer| self.member(*peer).is_some_and(|it| self.is_healthy(it));
-        self.held.keys().all(is_healthy)
+        self.held.keys().all(|peer| self.is_healthy(*peer))
     }
 
     /// The bucket counts of all healthy members, including those without buckets.
     fn held_by_all(&self) -> BTreeMap<Peer, BucketCounts> {
-        let healthy = self.members.values().filter(|it| self.is_healthy(it));
-        BTreeMap::from_iter(healthy.map(|it| (it.peer(), self.held(it.peer()))))
+        let peers = self.members.values().map(Member::peer);
+        let healthy = peers.filter(|it| self.is_healthy(*it));
+        healthy.map(|it| (it, self.held(it))).collect()
     }
 
     /// The buckets that need another owner or backup, or whose move is cancelled.
@@ -272,10 +271,7 @@ impl<'a> Plan<'a> {
                 return None;
             }
             // A healthy target stays, so the members need not be scanned.
-            if target
-                .and_then(|it| self.member(it.peer))
-                .is_some_and(|it| self.is_healthy(it))
-            {
+            if target.is_some_and(|it| self.is_healthy(it.peer)) {
                 return None;
             }
             // A suspect refutes and can be the target, or it dies and the backup may be needed.
@@ -290,19 +286,7 @@ impl<'a> Plan<'a> {
         }
         let is_owned = owner.is_some();
         let kept = owner.or(backup);
-        let is_awaited = |bucket: &Bucket| {
-            let (owner, backup) = (bucket.owner.peer, bucket.backup.map(|it| it.peer));
-            let is_in_doubt = |it: Peer| self.is_dead(it) && self.in_doubt.contains(&it.node);
-            let is_suspect = |it: &Member| it.state == State::Suspect;
-            let may_have_crashed = self.members.get(&owner.node).is_some_and(is_suspect);
-            match kept {
-                Some(_) => {
-                    is_in_doubt(owner) || may_have_crashed && backup.is_some_and(is_in_doubt)
-                }
-                None => self.is_dead(owner) || backup.is_some_and(|it| self.is_dead(it)),
-            }
-        };
-        if !self.is_grace_over && bucket.is_some_and(is_awaited) {
+        if !self.is_grace_over && bucket.is_some_and(|it| self.awaits_dead(it, kept.is_some())) {
             return None;
         }
         let owner = kept.or_else(|| self.candidate(number, AS_OWNER, None))?;
@@ -321,6 +305,18 @@ impl<'a> Plan<'a> {
             backup,
             target: None,
         })
+    }
+
+    /// Whether a bucket waits for a dead replica to refute its death (I3).
+    fn awaits_dead(&self, bucket: &Bucket, has_live_copy: bool) -> bool {
+        let (owner, backup) = (bucket.owner.peer, bucket.backup.map(|it| it.peer));
+        if !has_live_copy {
+            return self.is_dead(owner) || backup.is_some_and(|it| self.is_dead(it));
+        }
+        let is_in_doubt = |it: Peer| self.is_dead(it) && self.in_doubt.contains(&it.node);
+        let is_suspect = |it: &Member| it.state == State::Suspect;
+        let may_have_crashed = self.members.get(&owner.node).is_some_and(is_suspect);
+        is_in_doubt(owner) || may_have_crashed && backup.is_some_and(is_in_doubt)
     }
 
     /// The moves that spread the buckets more evenly.
@@ -393,10 +389,8 @@ impl<'a> Plan<'a> {
         let is_other = |member: &&Member| beside.is_none_or(|peer| peer.node != member.node);
         let zone = beside.and_then(|it| self.zone_of(it));
         let cost = |member: &&Member| {
-            let (peer, is_near) = (
-                member.peer(),
-                zone.is_some() && member.zone.as_ref() == zone,
-            );
+            let peer = member.peer();
+            let is_near = zone.is_some() && member.zone.as_ref() == zone;
             let draw = scramble(scramble(peer.node.0) ^ u64::from(number));
             let held = self.held(peer);
             let held = held[part] + usize::from(part == AS_BACKUP) * held[AS_TARGET];
@@ -412,9 +406,9 @@ impl<'a> Plan<'a> {
         member.state == State::Alive && !member.is_witness && !is_draining
     }
 
-    /// Whether a member may get buckets and follows the log.
-    fn is_healthy(&self, member: &Member) -> bool {
-        self.is_eligible(member) && !self.lagging.contains(&member.peer())
+    /// Whether a process may get buckets and follows the log.
+    fn is_healthy(&self, peer: Peer) -> bool {
+        self.member(peer).is_some_and(|it| self.is_eligible(it)) && !self.lagging.contains(&peer)
     }
 
     /// Whether a target is still eligible, and follows the log if the best candidate does.
