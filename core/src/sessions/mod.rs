@@ -559,10 +559,8 @@ impl Sessions {
             self.send_ask(cx, ticket);
         }
         // Only the copies in flight. The others wait for their turn in a queue.
-        let copies = self.copy_again.keys().copied().filter(|session| {
-            let copy = self.own_bucket(*session).zip(self.copies.get(session));
-            copy.is_some_and(|(bucket, it)| it.lagging(&bucket).any(|to| to.peer.node == node))
-        });
+        let is_for_node = |it: &SessionId| self.lagging(*it).any(|to| to.peer.node == node);
+        let copies = self.copy_again.keys().copied().filter(is_for_node);
         for session in copies.collect::<Vec<_>>() {
             self.retransmit_copy(cx, session);
         }
@@ -795,9 +793,8 @@ impl Sessions {
 
     /// Queues the last change of a session for the backup or, if that has it, for the target.
     fn queue_copy(&mut self, session: SessionId) {
-        if let Some((bucket, copying)) = self.own_bucket(session).zip(self.copies.get(&session))
-            && let Some(to) = copying.lagging(&bucket).next()
-        {
+        let first = self.lagging(session).next();
+        if let Some(to) = first {
             self.queues.push(to.peer.node, session);
         }
     }
@@ -945,10 +942,7 @@ impl Sessions {
     fn send_markers(&mut self, cx: &mut Context) {
         let mut latest = BTreeMap::new();
         for (&id, &stamp) in &self.markers {
-            let Some((bucket, copying)) = self.own_bucket(id).zip(self.copies.get(&id)) else {
-                continue;
-            };
-            for to in copying.lagging(&bucket) {
+            for to in self.lagging(id) {
                 let known = latest.entry(to.peer).or_insert((stamp, id));
                 *known = (stamp, id).max(*known);
             }
@@ -1126,6 +1120,13 @@ impl Sessions {
     fn own_bucket(&self, session: SessionId) -> Option<Bucket> {
         let bucket = self.bucket(session.bucket())?;
         (bucket.owner.peer == self.me).then_some(*bucket)
+    }
+
+    /// The receivers that lack the last change of a session, if this node owns it.
+    fn lagging(&self, session: SessionId) -> impl Iterator<Item = Replica> {
+        let copy = self.own_bucket(session).zip(self.copies.get(&session));
+        copy.into_iter()
+            .flat_map(|(bucket, it)| it.lagging(&bucket))
     }
 
     /// The replica on `node`, if it gets the copies of a session from `owner` and `epoch` is in
