@@ -597,12 +597,6 @@ impl Sessions {
                 stamp,
             } => {
                 if let Some(by) = self.receiver(session, epoch, self.me.node, from) {
-                    if let Some(copying) = self.copies.get(&session)
-                        && self.copy_again.moment(&session).is_some()
-                    {
-                        let sent_at = copying.sent_at;
-                        self.copy_round_trips.on_answer(cx.now, from, sent_at);
-                    }
                     self.on_copied(cx, session, by, stamp);
                 }
             }
@@ -812,6 +806,12 @@ impl Sessions {
     /// The backup or the target has confirmed the changes of a session up to `stamp`. A node that
     /// confirms a marker is alive and has applied its epoch, so it confirms earlier markers, too.
     fn on_copied(&mut self, cx: &mut Context, session: SessionId, by: Replica, stamp: Stamp) {
+        if let Some(copying) = self.copies.get(&session)
+            && self.copy_again.moment(&session).is_some()
+        {
+            let (from, sent_at) = (by.peer.node, copying.sent_at);
+            self.copy_round_trips.on_answer(cx.now, from, sent_at);
+        }
         if self.markers.get(&session).is_none_or(|it| *it > stamp) {
             return self.confirm(cx, session, by, stamp);
         }
