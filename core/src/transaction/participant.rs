@@ -277,13 +277,11 @@ impl Participant {
                 self.known.remove(&transaction);
                 return cx.send(coordinator.node, Message::Finished { transaction });
             }
-            Vote::No { why } if known.is_alone => {
-                known.refused = Some(why.clone());
-                known.phase = Phase::Ended { since };
-                self.asking.set_at_latest(since + ENDED_RETENTION);
-            }
             // Asked again, the host might say yes, and commit after the caller has its answer.
-            Vote::ReadOnly if known.is_alone => {
+            Vote::No { .. } | Vote::ReadOnly if known.is_alone => {
+                if let Vote::No { why } = &vote {
+                    known.refused = Some(why.clone());
+                }
                 known.phase = Phase::Ended { since };
                 self.asking.set_at_latest(since + ENDED_RETENTION);
             }
