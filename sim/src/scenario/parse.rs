@@ -388,9 +388,10 @@ impl Draft {
         let mut at = from;
         while at <= to {
             let count = |draft: &Draft| draft.scheduled_faults.len() + draft.expects.len();
-            let before = count(self);
+            let (before, problems) = (count(self), self.problems.len());
             self.actions(Drawn::fixed(at), clause.rest(), clause.place())?;
-            if count(self) == before {
+            // Each repetition would store its problems again, which can take gigabytes.
+            if count(self) == before || self.problems.len() > problems {
                 return Ok(());
             }
             if self.expects.len() > FAULTS_MAX {
