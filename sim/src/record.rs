@@ -246,8 +246,10 @@ pub struct Record {
     peers: BTreeMap<End, NodeId>,
     /// The last fault that crashes each node, which may take effect later.
     pending_crashes: BTreeMap<NodeId, usize>,
-    /// The last end or pause of each node's process.
+    /// The last end of each node's process.
     ended: BTreeMap<NodeId, usize>,
+    /// The last pause of each node.
+    paused: BTreeMap<NodeId, usize>,
     conditions: BTreeMap<NodeId, MachineCondition>,
 }
 
@@ -303,11 +305,12 @@ impl Record {
                 if let Fault::Crash(..) | Fault::FailDisk(_) = injected.scheduled.fault {
                     self.pending_crashes.extend(hit);
                 } else if let Fault::Pause(_) = injected.scheduled.fault {
-                    self.ended.extend(hit);
+                    self.paused.extend(hit);
                 }
                 None
             }
-            What::Started { .. } | What::Resumed => known(&self.ended),
+            What::Started { .. } => known(&self.ended),
+            What::Resumed => known(&self.paused),
             What::Crashed { .. } => known(&self.pending_crashes),
             What::Stopped(_) | What::Ended(_) | What::Paused(_) | What::Healed | What::Step(_) => {
                 None
@@ -321,8 +324,10 @@ impl Record {
             peer: None,
             cause,
         };
-        if this.is_end() || matches!(this.what, What::Paused(_)) {
+        if this.is_end() {
             self.ended.extend(node.map(|node| (node, number)));
+        } else if let What::Paused(_) = this.what {
+            self.paused.extend(node.map(|node| (node, number)));
         }
         self.end_ns = at_ns;
         self.all.push(this);
@@ -445,5 +450,15 @@ mod tests {
         }
         assert!(received > 1_000);
         assert_eq!(received, explained);
+    }
+
+    #[test]
+    fn pause_of_a_crashed_node_is_not_the_cause_of_its_restart() {
+        let text = "at 1s crash n1, restart after 1s\nat 1500ms pause n1 for 100ms\nend at 3s";
+        let (_, record) = des::record(&crate::plan::Plan::from_text("t", text).unwrap());
+        let mut events = record.all.iter();
+        let restart = events.rfind(|it| matches!(it.what, What::Started { .. }));
+        let cause = &record.all[restart.unwrap().cause.unwrap()].what;
+        assert!(matches!(cause, What::Crashed { .. }), "{cause:?}");
     }
 }
