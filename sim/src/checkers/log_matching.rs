@@ -1,8 +1,8 @@
 //! Log matching: two logs with an entry of one index and term are equal up to it (Raft thesis §3.5,
 //! figure 3.2).
 //!
-//! Checked by its induction step: an index and a term determine the command and the term of the
-//! entry before.
+//! Checked by its induction step: an index and a term determine the command, the voters and the
+//! term of the entry before.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use quorate_core::raft::Entry;
 use super::Verdict;
 use crate::trace::digest;
 
-/// The command digest and previous term first seen for an index and term, and on which node.
+/// The content digest and previous term first seen for an index and term, and on which node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
     data: u64,
@@ -32,9 +32,9 @@ impl Checker {
     /// A node wrote an entry after one of the term `before`.
     ///
     /// # Errors
-    /// Another entry with this index and term has a different command or predecessor.
+    /// Another entry with this index and term has a different content or predecessor.
     pub fn wrote(&mut self, node: NodeId, entry: &Entry, before: Term) -> Verdict {
-        let data = digest(&entry.data);
+        let data = digest(&(&entry.data, &entry.voters));
         let (index, term) = (entry.index, entry.term);
         let seen = Seen {
             data,
@@ -54,6 +54,7 @@ impl Checker {
 mod tests {
     use super::*;
     use quorate_core::payload::Payload;
+    use quorate_core::voters::Voters;
 
     fn entry(index: u64, term: u64, data: &[u8]) -> Entry {
         Entry {
@@ -77,5 +78,8 @@ mod tests {
         );
         assert!(checker.wrote(two, &entry(4, 2, b"b"), Term(1)).is_err());
         assert!(checker.wrote(two, &entry(4, 2, b"a"), Term(2)).is_err());
+        let mut change = entry(4, 2, b"a");
+        change.voters = Some(Box::new(Voters::of([one].into())));
+        assert!(checker.wrote(two, &change, Term(1)).is_err());
     }
 }
