@@ -1,6 +1,6 @@
-//! Liveness of placement. Once all faults have ended and the nodes agree on who is alive, pauses
-//! and rolling restarts end, and leadership, votes, roles and sessions get to nodes that can serve
-//! them.
+//! Liveness of placement. Once all faults have ended and the nodes agree on who is alive, pauses,
+//! rebuilds and rolling restarts end, and leadership, votes, roles and sessions get to nodes that
+//! can serve them.
 
 use std::time::Duration;
 
@@ -54,6 +54,9 @@ pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
     let work = |what: String, may_take| Some((format!("{me} leads, and {what}"), may_take));
     if let Some((at, lasts)) = placement.pause {
         return work(format!("the pause of entry {at} has not ended"), lasts);
+    }
+    if let Some(node) = running.iter().find(|it| it.raft().is_rebuilding()) {
+        return work(format!("{} is still rebuilding", node.me()), Duration::ZERO);
     }
     if let Some(plan) = placement.running_restart() {
         let (schedule, done) = (&plan.schedule, plan.done);

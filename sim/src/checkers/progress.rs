@@ -1,6 +1,6 @@
 //! Liveness: a write that begins after the heal is acknowledged within a bound (Raft thesis §3.9),
 //! provided that the remaining nodes have a quorum. A disk may have failed permanently, or a node
-//! may have left.
+//! may have left. Further writes follow within the same bound.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,8 @@ pub struct Checker {
     pub core: LivenessCore,
     /// When each node first acknowledged one, in nanoseconds after the heal.
     acknowledged_after: BTreeMap<NodeId, u64>,
+    /// When any node last did.
+    last: Option<u64>,
     /// Extra time for the longer timers of this run.
     pub(super) extra_ns: u64,
 }
@@ -27,6 +29,7 @@ impl Checker {
     /// A node acknowledged a write that began after the heal, `since_heal` ns after it.
     pub fn acknowledged(&mut self, by: NodeId, since_heal: u64) {
         self.acknowledged_after.entry(by).or_insert(since_heal);
+        self.last = Some(since_heal);
     }
 
     /// How long the first write may take in this run.
@@ -45,6 +48,20 @@ impl Checker {
             is_done || since_heal <= self.bound_ns(),
             "no write acknowledged {} ms after the heal",
             since_heal / 1_000_000
+        )
+    }
+
+    /// Checks that writes go on after the first. Each client writes about every `interval_ns`.
+    ///
+    /// # Errors
+    /// The running nodes have a quorum, and the last acknowledgement is too long ago.
+    pub fn goes_on(&self, since_heal: u64, interval_ns: u64) -> Verdict {
+        let last = self.last.filter(|_| self.core.has_quorum());
+        let waited = last.map_or(0, |last| since_heal - last);
+        must!(
+            waited <= self.bound_ns() + 2 * interval_ns,
+            "writes went on after the heal, but none is acknowledged for {} ms",
+            waited / 1_000_000
         )
     }
 
@@ -83,6 +100,8 @@ mod tests {
         checker.acknowledged(NodeId(1), BOUND_NS + 5);
         checker.acknowledged(NodeId(2), BOUND_NS + 7);
         assert_eq!(checker.check(BOUND_NS * 2), Ok(()));
+        assert_eq!(checker.goes_on(BOUND_NS * 2 + 9, 1), Ok(()));
+        assert!(checker.goes_on(BOUND_NS * 2 + 10, 1).is_err());
         assert_eq!(checker.acknowledged_after(), Some(BOUND_NS));
         let all = |last| checker.all_serve_after((1..=last).map(NodeId));
         assert_eq!((all(2), all(3)), (Some(BOUND_NS + 7), None));

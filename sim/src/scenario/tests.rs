@@ -481,6 +481,13 @@ fn assert_passes(text: &str) -> crate::marks::Marks {
 }
 
 #[test]
+fn bootstrap_that_does_not_end_after_the_heal_is_a_lack_of_progress() {
+    let text = "nodes 3\nconfig bootstrap agreed\ndisk sync 9s..9s\nheal at 2s\nend at 20s";
+    let report = des::run(&Plan::from_text("t", text).unwrap(), Options::default());
+    assert_eq!(report.violation.expect("no write").checker, "progress");
+}
+
+#[test]
 fn cluster_survives_a_flipped_bit_and_a_failed_sync() {
     let marks = assert_passes(
         "nodes 5\nat 5s flip bit on n2\nat 6s crash n2, restart after 1s\n\
@@ -751,6 +758,15 @@ fn draws_that_conflict_with_the_text_are_replaced() {
         }
     }
     refused("at 2s hostile random voter", "1:7", "may not vote");
+}
+
+#[test]
+fn line_of_every_is_not_repeated_after_a_problem() {
+    let found = problems("every 1ms from 0s to 20s heal; nonsense");
+    assert!(
+        matches!(&found[..], [it] if it.contains("nonsense")),
+        "{found:#?}"
+    );
 }
 
 #[test]

@@ -6,7 +6,7 @@ use quorate_core::id::NodeId;
 use quorate_core::raft::Role;
 
 use super::Simulation;
-use super::host::{Condition, Process};
+use super::host::{Condition, Host, Process};
 use crate::checkers::liveness_core::LivenessCore;
 use crate::engine::Due;
 use crate::marks::Mark;
@@ -159,19 +159,23 @@ impl Simulation {
         self.checkers.core_goes_on.mended(self.now, core, running);
     }
 
-    /// The running hosts among these, which must make progress if they form a quorum. Nodes that
-    /// are rebuilding their log do not count, unless a leader has promoted them too early: they are
-    /// voters although they are not initial voters and never lost a disk.
+    /// The running hosts among these, which must make progress if they form a quorum. A node
+    /// with a new log counts only if it never lost a disk, and if it owes its vote: all initial
+    /// voters are there to bootstrap the cluster, or a leader has promoted it too early.
     pub(super) fn core_of(&self, hosts: impl Iterator<Item = usize>) -> LivenessCore {
         let hosts = hosts.map(|host| &self.hosts[host]);
-        let (rebuilding, ready): (Vec<_>, Vec<_>) = hosts
-            .filter_map(|host| Some((host, host.view()?.raft())))
+        let running = Vec::from_iter(hosts.filter_map(|host| Some((host, host.view()?.raft()))));
+        let is_initial = |host: &Host| host.id.0 <= self.plan.voters && !host.disk.was_replaced();
+        let initial = running.iter().filter(|(host, _)| is_initial(host)).count();
+        let (rebuilding, ready): (Vec<_>, Vec<_>) = running
+            .into_iter()
             .partition(|(_, raft)| raft.is_rebuilding());
-        let promoted = rebuilding.iter().filter(|(host, _)| {
+        let owe_a_vote = rebuilding.iter().filter(|(host, _)| {
             let votes = ready.iter().any(|(_, it)| it.voters().contains(host.id));
-            votes && host.id.0 > self.plan.voters && !host.disk.was_replaced()
+            let is_promoted = votes && host.id.0 > self.plan.voters && !host.disk.was_replaced();
+            is_promoted || is_initial(host) && initial as u64 == self.plan.voters
         });
-        let nodes = ready.iter().chain(promoted).map(|(host, _)| host.id);
+        let nodes = ready.iter().chain(owe_a_vote).map(|(host, _)| host.id);
         let without_roles = &self.witnesses() | &self.checkers.drained;
         let mut core = LivenessCore::of(nodes.collect()).with_witnesses(without_roles);
         for (host, raft) in &ready {

@@ -186,6 +186,12 @@ impl Simulation {
     fn check_after_heal(&mut self, since: u64) {
         if let Some(asked_for) = self.clients.asks_for(self.now) {
             verify!(self: progress.check(since.min(asked_for)));
+            // A later fault may stop the writes again.
+            let heal = self.now - since;
+            if self.plan.faults.iter().all(|it| it.at.ns() <= heal) {
+                let interval_ns = self.plan.workload.interval.ns();
+                verify!(self: progress.goes_on(since, interval_ns));
+            }
         }
         let truth: Vec<Peer> = self.views().map(|view| view.me()).collect();
         let outlier = self.outlier(&truth);
@@ -212,7 +218,7 @@ impl Simulation {
         let running: Vec<_> = self.hosts.iter().filter_map(Host::view).collect();
         let last = &mut self.checkers.placement_settles.commit;
         let commit = std::mem::replace(last, leader.raft().commit());
-        let follows = |it: &View<'_>| !it.raft().is_rebuilding() && it.raft().commit() >= commit;
+        let follows = |it: &View<'_>| it.raft().commit() >= commit;
         // A drain or a restart after the heal ends the core of `progress`.
         let has_quorum = self.checkers.progress.core.has_quorum()
             || self.core_of(0..self.hosts.len()).has_quorum();
