@@ -537,6 +537,7 @@ fn the_largest_state_an_owner_can_have_is_accepted() {
         ("quorate/offer", VALUE_BYTES_MAX),
         ("quorate/links", 1_536),
         ("quorate/unreachable", 1_536),
+        ("quorate/stalled", 1),
     ] {
         let value = Some(Payload::from(vec![0; bytes]));
         gossip.write(cluster.now, key.into(), value, &mut out);
