@@ -117,8 +117,8 @@ pub(super) struct Participant {
     /// The epochs for which a `Resolve` is pending. Their other transactions wait for the answer
     /// and then share one entry: without a leader, each would otherwise become an entry of its own.
     asked: BTreeSet<Epoch>,
-    /// The last boot of each node that is dead or has left.
-    gone: BTreeMap<NodeId, Peer>,
+    /// The coordinators of known transactions that are dead or have left.
+    gone: BTreeSet<Peer>,
     epochs: Epochs,
 }
 
@@ -176,9 +176,7 @@ impl Participant {
             return;
         }
         // A coordinator that was cut off for long was taken for dead.
-        if self.gone.get(&coordinator.node) == Some(&coordinator) {
-            self.gone.remove(&coordinator.node);
-        }
+        self.gone.remove(&coordinator);
         // The check scans all transactions, and most `Prepare`s are retransmissions by then.
         let is_full = !self.known.contains_key(&transaction) && self.is_full_for(coordinator.node);
         let vote = match self.known.get_mut(&transaction) {
@@ -265,7 +263,7 @@ impl Participant {
                 return known.finish(cx, transaction, since, !is_aborted);
             }
             Vote::Yes => {
-                let at = match self.gone.get(&coordinator.node) == Some(&coordinator) {
+                let at = match self.gone.contains(&coordinator) {
                     true => since,
                     false => since + IN_DOUBT_TIMEOUT,
                 };
@@ -392,7 +390,10 @@ impl Participant {
 
     /// A coordinator is dead: the log is asked about its transactions now.
     pub(super) fn on_gone(&mut self, cx: &mut Context, peer: Peer) {
-        self.gone.insert(peer.node, peer);
+        // Members come and go without end, so only those that still matter are kept.
+        let coordinators = self.known.values().filter_map(|it| it.coordinator);
+        let gone = coordinators.filter(|it| *it == peer || self.gone.contains(it));
+        self.gone = gone.collect();
         for known in self.known.values_mut() {
             if known.coordinator == Some(peer) {
                 known.expedite(cx.now);
@@ -420,8 +421,7 @@ impl Participant {
                 && !self.asked.contains(&id.epoch)
             {
                 let (numbers, closes) = due.entry(id.epoch).or_default();
-                let is_gone = |it: Peer| self.gone.get(&it.node) == Some(&it);
-                *closes |= known.coordinator.is_some_and(is_gone);
+                *closes |= known.coordinator.is_some_and(|it| self.gone.contains(&it));
                 if numbers.len() < NUMBERS_MAX {
                     *ask_at = None;
                     numbers.push(id.number);

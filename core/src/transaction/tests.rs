@@ -611,6 +611,14 @@ fn coordinator_that_did_not_receive_its_last_epoch_commits_again() {
 }
 
 #[test]
+fn death_of_a_node_without_transactions_is_not_remembered() {
+    let mut cluster = Cluster::new(1);
+    let before = cluster.hosts[0].machine.clone();
+    cluster.step(0, Input::Gone(peer(2, 1)));
+    assert_eq!(cluster.hosts[0].machine, before);
+}
+
+#[test]
 fn end_is_resent_with_backoff_to_a_participant_that_does_not_confirm_it() {
     let mut cluster = Cluster::new(3);
     cluster.begin(1, &[(2, YES), (3, YES)]);
