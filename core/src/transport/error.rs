@@ -29,7 +29,7 @@ pub enum SubmitError {
     NoStream,
     /// The connection is closed.
     Closed,
-    /// There is no connection, and none will be made for this session.
+    /// There is no connection and none will be made for this session, or the peer is dead.
     NoConnection,
 }
 

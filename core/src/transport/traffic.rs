@@ -116,6 +116,8 @@ struct Blocked {
     cost: usize,
     /// The id of the session in which it began to wait.
     session: u64,
+    /// The peer was declared dead meanwhile.
+    is_peer_dead: bool,
 }
 
 /// A class is full.
@@ -241,8 +243,12 @@ impl<W> Traffic<W> {
         let (joined, cost) = (&mut self.joined[priority.index()], cost_max(len));
         let key = WaiterKey(priority, *joined);
         *joined += cost as u64;
-        let session = self.session.id();
-        self.blocked.insert(key, Blocked { cost, session });
+        let blocked = Blocked {
+            cost,
+            session: self.session.id(),
+            is_peer_dead: false,
+        };
+        self.blocked.insert(key, blocked);
         key
     }
 
@@ -291,6 +297,9 @@ impl<W> Traffic<W> {
         waiter: W,
     ) -> Result<(u64, u64), SubmitError> {
         let place @ WaiterKey(priority, _) = place.into();
+        if self.blocked.get(&place).is_some_and(|it| it.is_peer_dead) {
+            return Err(SubmitError::NoConnection);
+        }
         let id = self.waiters.next_request;
         let request = Outgoing::Request {
             id,
@@ -471,8 +480,9 @@ impl<W> Traffic<W> {
     }
 
     /// A boot of the peer is declared dead. Unless the session is with a later boot, the requests
-    /// end now, so that their callers can ask another node. The peer may in fact be alive, so the
-    /// session continues, and even a request that has not left yet may still arrive.
+    /// end now, so that their callers can ask another node. Those that wait for room fail at their
+    /// next attempt. The peer may in fact be alive, so the session continues, and even a queued
+    /// request that has not left yet may still arrive.
     pub fn on_dead(&mut self, boot: u64, sink: &mut impl FnMut(TrafficOutput<'_, W>)) {
         if boot < self.boot {
             return;
@@ -481,6 +491,10 @@ impl<W> Traffic<W> {
         for request in mem::take(&mut self.waiters.requests).into_values() {
             sink(TrafficOutput::Ended(request.waiter, Outcome::Unknown));
         }
+        for blocked in self.blocked.values_mut() {
+            blocked.is_peer_dead = true;
+        }
+        sink(TrafficOutput::Link(&Output::Room));
     }
 
     /// Handles the timers. Before it returns [`Stall::Failed`], it reports the loss to `sink`.

@@ -406,9 +406,12 @@ impl Peer {
 
     /// A boot of the peer is declared dead. Fails the requests, unless a later boot has them.
     pub(crate) fn on_dead(&self, boot: u64) {
-        let state = &mut *self.lock();
-        let sink = &mut settle(&mut state.reassembly, &mut state.has_room);
-        state.traffic.on_dead(boot, sink);
+        {
+            let state = &mut *self.lock();
+            let sink = &mut settle(&mut state.reassembly, &mut state.has_room);
+            state.traffic.on_dead(boot, sink);
+        }
+        self.wake_all_senders();
     }
 
     /// A client's connection has ended. Ends the session, and fails everything that waits in it or

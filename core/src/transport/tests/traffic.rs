@@ -370,6 +370,22 @@ fn death_of_the_peer_ends_all_requests_but_not_the_session() {
 }
 
 #[test]
+fn death_of_the_peer_fails_the_requests_that_wait_for_room() {
+    let mut a = Host::with_full_window();
+    let [request, message] = [(); 2].map(|()| a.traffic.enqueue_waiter(Priority::Low, 1000));
+    let mut is_woken = false;
+    a.traffic.on_dead(1, &mut |output| {
+        is_woken |= matches!(output, TrafficOutput::Link(Output::Room));
+    });
+    assert!(is_woken);
+    let sent = a.traffic.request(NOW, request, NOW, &[0; 1000], 1);
+    assert_eq!(sent, Err(SubmitError::NoConnection));
+    a.traffic.dequeue_waiter(request);
+    a.read_two();
+    assert!(a.offer_at(message, 1000), "the peer was alive after all");
+}
+
+#[test]
 fn death_of_an_earlier_boot_ends_no_request_even_without_a_connection() {
     let mut a = Host::new();
     a.request(1, NOW + ms(500));
