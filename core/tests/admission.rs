@@ -9,7 +9,7 @@ use quorate_core::id::{
     ClientId, Epoch, LinkId, LogIndex, NodeId, Peer, RequestId, RoleName, Ticket,
 };
 use quorate_core::membership::{self, Reason, State};
-use quorate_core::node::{Action, Answer, Arrival, Command, Event, Refusal};
+use quorate_core::node::{Action, Answer, Arrival, Command, Event, Node, Refusal};
 use quorate_core::notice::Notice;
 use quorate_core::time::Time;
 use quorate_core::voters::VoterChange;
@@ -101,6 +101,30 @@ fn connection_is_admitted_before_it_is_announced() {
     let is_announced = |it: &Action| matches!(it, Action::Notify(Notice::LinkUp { .. }));
     let announced = actions.iter().position(is_announced).expect("a notice");
     assert!(actions[..announced].contains(&Action::Admit { link }));
+}
+
+/// With over 64 such routes, the node would take its cluster for a large one, and stop dialling.
+#[test]
+fn node_keeps_no_route_to_a_peer_that_disconnects_without_joining() {
+    let cluster = formed_cluster(2, 0);
+    let (mut node, link) = (cluster.node(1).clone(), LinkId(999));
+    let (now, mut actions) = (Time::from_millis(cluster.now), Vec::new());
+    let arrival = Arrival {
+        link,
+        peer: Peer {
+            node: NodeId(99),
+            boot: 1,
+        },
+        process: 99,
+        address: address(99),
+        dialed: false,
+        relay: None,
+    };
+    let knows_address = |node: &Node| format!("{node:?}").contains(&address(99).to_string());
+    node.step(now, Event::LinkUp(arrival), &mut actions);
+    assert!(knows_address(&node));
+    node.step(now, Event::LinkDown { link }, &mut actions);
+    assert!(!knows_address(&node));
 }
 
 #[test]

@@ -612,12 +612,14 @@ impl Node {
                 let node = peer.node;
                 next.push(Work::Health(health::Input::Down { node, was_direct }));
                 next.push(Work::Membership(membership::Input::LinkDown { node }));
-                // No member event follows for a node that has connected after its death or leave.
-                let member = self.membership.member(node);
-                let dead = member.is_some_and(|it| !it.state.is_live())
-                    && self.links.active(node).is_none();
+                // No member event follows for a node that has connected after its death or leave,
+                // or that has never joined.
+                let state = self.membership.member(node).map(|it| it.state);
+                let is_gone =
+                    state.is_none_or(|it| !it.is_live()) && self.links.active(node).is_none();
+                let dead = is_gone && state.is_some();
                 next.push(Work::Raft(raft::Input::PeerDown { node, dead }));
-                next.extend(dead.then_some(Work::Links(links::Input::Gone { node })));
+                next.extend(is_gone.then_some(Work::Links(links::Input::Gone { node })));
                 // A learner has no election timeout that would show it the loss of its quorum.
                 let raft = self.raft.soft_state();
                 if raft.role == raft::Role::Learner && raft.leader == Some(node) {
