@@ -243,7 +243,7 @@ impl<S: Runtime> Client<S> {
     ) -> Result<Payload, Error> {
         let (runtime, body) = (self.runtime(), payload.as_ref());
         let deadline = runtime.now() + timeout;
-        let mut moves = 0;
+        let mut asked = Vec::new();
         loop {
             let client = self.of_host();
             let stays = runtime.now() < self.host().stays_until;
@@ -252,9 +252,12 @@ impl<S: Runtime> Client<S> {
             if stays || answered != Answered::TryAnother {
                 return answered.into_result(target, timeout);
             }
-            moves += 1;
+            // After a full circle it stays where it began: the other nodes may be removed.
+            let has_asked_all =
+                asked.first() == Some(&target) || asked.len() >= self.address_count();
+            asked.push(target);
             let limit = deadline.since(runtime.now()) / 2;
-            if moves > self.address_count() || !self.move_from(&client, limit).await {
+            if has_asked_all || !self.move_from(&client, limit).await {
                 self.host().stays_until = runtime.now() + self.inner.context.transport.idle_timeout;
             }
         }

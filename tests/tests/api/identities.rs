@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, zip};
@@ -621,11 +621,14 @@ async fn client_stays_with_a_draining_node_if_it_finds_no_other() {
         let client = client.expect("its certificate is good");
         assert_eq!(served_by(&client, &nodes).await, NodeId(1));
     }
-    // All of its nodes drain, and each sends it to the other.
+    // All of its nodes drain, and each sends it to the other. It ends up where it began, also if
+    // it skips the address of a node that is down.
     nodes[1].drain(TIMEOUT).await.expect("it drains");
-    let addresses = nodes[..2]
-        .iter()
-        .flat_map(ClusterNetworkManager::local_addr);
-    let client = Client::connect(&identity, addresses).await;
-    served_by(&client.expect("its certificate is good"), &nodes).await;
+    let closed = SocketAddr::from(([127, 0, 0, 1], 1));
+    for other in [None, Some(closed)] {
+        let draining = nodes[..2].iter().flat_map(|it| it.local_addr());
+        let client = Client::connect(&identity, draining.chain(other)).await;
+        let client = client.expect("its certificate is good");
+        assert_eq!(served_by(&client, &nodes).await, NodeId(1));
+    }
 }
