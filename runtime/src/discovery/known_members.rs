@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures_lite::future::or;
 use quorate_core::id::NodeId;
-use quorate_core::membership::State;
+use quorate_core::membership::{Member, State};
 
 use super::report::report_addresses;
 use crate::event::{ClusterEvent, Lagged, TimestampedEvent};
@@ -116,10 +116,19 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         if let Err(error) = written {
             tracing::warn!(%error, "cannot save the addresses of the members");
         }
-        let seeds = [known.as_slice(), &unseen].concat();
+        let seeds = without_dead([known.as_slice(), &unseen].concat(), &view.members);
         is_over = is_over || !report_addresses(&context, SOURCE, seeds).await;
         kept = known;
     }
+}
+
+/// The node dials dead members anyway. As seeds they would take the turns of the configured ones,
+/// which may be the only way to the other side of a partition.
+fn without_dead(mut seeds: Vec<SocketAddr>, members: &[Member]) -> Vec<SocketAddr> {
+    let dead = members.iter().filter(|it| it.state == State::Dead);
+    let dead: BTreeSet<SocketAddr> = dead.map(|it| it.address).collect();
+    seeds.retain(|at| !dead.contains(at));
+    seeds
 }
 
 /// Deletes the file after the node has left, so that a restart does not rejoin by itself.
@@ -138,4 +147,19 @@ fn changes_addresses(next: &Result<TimestampedEvent, Lagged>) -> bool {
                 | ClusterEvent::Removed { .. }
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::published_view::tests::view;
+
+    #[test]
+    fn dead_members_are_no_seeds() {
+        let members = view(&[1], &[State::Alive, State::Dead, State::Suspect], &[]).members;
+        let [alive, dead, suspect] = [0, 1, 2].map(|index| members[index].address);
+        let unseen = ([10, 0, 9, 9], 7000).into();
+        let seeds = without_dead(vec![alive, dead, suspect, unseen], &members);
+        assert_eq!(seeds, [alive, suspect, unseen]);
+    }
 }
