@@ -121,7 +121,8 @@ fn can_hand_over<S: Runtime>(context: &NodeContext<S>) -> bool {
     })
 }
 
-/// Proposes a command, and waits until the view shows it. Returns whether it took effect.
+/// Proposes a command, and waits until the view shows it. Returns false if the command is
+/// refused, or if this node does not apply it in time.
 pub(crate) async fn decide<S: Runtime>(
     context: &NodeContext<S>,
     command: control::Command,
@@ -132,7 +133,8 @@ pub(crate) async fn decide<S: Runtime>(
         return false;
     };
     context.until_applied(index).await;
-    outcome.is_ok()
+    let view = context.published.view();
+    outcome.is_ok() && view.is_some_and(|it| it.status.applied >= index)
 }
 
 /// Moves the sessions that this node owns to other nodes. A draining node also moves its backup

@@ -7,15 +7,16 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, yield_now, zip};
-use quorate_runtime::control::RestartEnd;
+use quorate_runtime::control::{Command::Barrier, RestartEnd};
 use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     ClusterEvent, ClusterNetworkManager, Error, Events, MessagePriority, NodeId, PartitionStatus,
-    Placement, RESTART_EXIT_CODE, Refusal, Request, Restart, RestartMethod,
+    Placement, RESTART_EXIT_CODE, Refusal, Request, Restart, RestartMethod, Status,
 };
 use quorate_tests::broken_link::BrokenLink;
 use quorate_tests::cluster::{
@@ -23,6 +24,8 @@ use quorate_tests::cluster::{
     with_timeout,
 };
 use quorate_tokio::runtime::TokioRuntime;
+
+use crate::start::FaultyDisk;
 
 on_both_runtimes!(
     rolling_restart_restarts_each_node_once_and_the_leader_last,
@@ -327,11 +330,12 @@ async fn node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it<S: R
     }
 }
 
-/// Begins a restart of `due` alone. It waits in its turn until the returned request is dropped.
+/// Begins a restart of `due` alone, and returns the plan and a request. The node waits in its turn
+/// until that request is dropped.
 async fn hold_in_its_turn<S: Runtime>(
     due: &ClusterNetworkManager<S>,
     voter: &ClusterNetworkManager<S>,
-) -> impl Sized + use<S> {
+) -> (LogIndex, impl Sized + use<S>) {
     let (node, mut events) = (due.me().node, due.subscribe_to_events());
     let request = due.request(node, b"x", MessagePriority::Normal, TIMEOUT);
     assert!(poll_once(request).await.is_none());
@@ -340,12 +344,12 @@ async fn hold_in_its_turn<S: Runtime>(
         nodes: Some(vec![node]),
         ..Restart::default()
     };
-    voter.rolling_restart(restart).await.expect("a quorum");
+    let plan = voter.rolling_restart(restart).await.expect("a quorum");
     event::<S, _>(&mut events, "its turn", |event| {
         matches!(event, ClusterEvent::Drained { restart: Some(_) }).then_some(())
     })
     .await;
-    request
+    (plan, request)
 }
 
 #[tokio::test]
@@ -357,7 +361,7 @@ async fn node_whose_turn_has_begun_does_not_restart_while_it_reaches_no_quorum()
     let seeds = Vec::from_iter(voter.local_addr());
     let due = start_among::<TokioRuntime>(&test_cluster, (2, 1), seeds, &turns).await;
     members(&voter, 2).await;
-    let request = hold_in_its_turn(&due, &voter).await;
+    let (_, request) = hold_in_its_turn(&due, &voter).await;
     voter.shutdown().await;
     drop(request);
 
@@ -371,6 +375,39 @@ async fn node_whose_turn_has_begun_does_not_restart_while_it_reaches_no_quorum()
     assert_eq!(hooked, Ok(2));
 }
 
+#[tokio::test]
+async fn node_that_lags_behind_the_end_of_its_plan_does_not_restart() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (test_cluster, disk) = (TestCluster::new(directory.path()), FaultyDisk::default());
+    let voter = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let (turns, turn) = async_channel::unbounded();
+    let hook = move || turns.try_send(()).expect("it is unbounded");
+    let builder = test_cluster
+        .node::<TokioRuntime>(2, 1)
+        .disk(Box::new(disk.clone()))
+        .configure(|config| config.control.proposal_timeout = Duration::from_secs(1))
+        .restart_by(RestartMethod::Hook(Arc::new(hook)));
+    let due = builder.build().await.expect("a node");
+    due.start().await.expect("it starts");
+    let seeds = Vec::from_iter(voter.local_addr());
+    due.join_cluster(seeds).await.expect("it joins");
+    members(&voter, 2).await;
+    let (plan, request) = hold_in_its_turn(&due, &voter).await;
+
+    // The leader sends no more entries once too many are unconfirmed.
+    disk.is_stuck.store(true, Ordering::SeqCst);
+    let barrier = async || voter.propose(Barrier).await.expect("applied").index;
+    while barrier().await.0 < due.status().await.expect("it runs").applied.0 + 100 {}
+    voter.cancel_restart(plan).await.expect("a quorum");
+    let cancelled = barrier().await;
+    drop(request);
+
+    // The leader commits the node's barrier. The node does not apply it, and so proposes another.
+    let is_over = |it: &Status| it.applied.0 >= cancelled.0 + 2 || !turn.is_empty();
+    wait_for_status(&voter, |status| is_over(status).then_some(())).await;
+    assert!(turn.is_empty(), "it restarts");
+}
+
 async fn node_whose_turn_has_begun_does_not_restart_during_a_pause<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
@@ -378,7 +415,7 @@ async fn node_whose_turn_has_begun_does_not_restart_during_a_pause<S: Runtime>()
     let all = three::<S>(&test_cluster, &turns).await;
     let leads = leader(&all[0]).await;
     let due = all.iter().find(|it| it.me().node != leads).expect("two");
-    let (node, request) = (due.me().node, hold_in_its_turn(due, due).await);
+    let (node, (_, request)) = (due.me().node, hold_in_its_turn(due, due).await);
     let pause = due.pause_placement(Duration::from_secs(600)).await;
     let pause = pause.expect("a quorum");
     drop(request);
