@@ -114,7 +114,7 @@ pub(crate) struct PublishedView {
     /// [`VIEW_INTERVAL_MAX`](crate::driver::VIEW_INTERVAL_MAX).
     pub(crate) at: Time,
     pub(crate) status: Status,
-    pub(crate) former_voters: BTreeSet<NodeId>,
+    pub(crate) former_voters: Arc<BTreeSet<NodeId>>,
     pub(crate) origin: LogOrigin,
     pub(crate) quorum: Quorum,
     /// A zone that has too many votes.
@@ -184,7 +184,11 @@ impl PublishedView {
         let same_specs = before.filter(|it| same_log || it.role_specs.iter().eq(specs()));
         PublishedView {
             at: now,
-            former_voters: node.raft().former_voters(),
+            // A log with few writes is rarely compacted, and may hold thousands of configurations.
+            former_voters: match same_voters.filter(|_| same_log) {
+                Some(before) => before.former_voters.clone(),
+                None => Arc::new(node.raft().former_voters()),
+            },
             origin: node.log_origin(),
             quorum,
             crowded_zone: match same_voters.and(same_second) {
@@ -350,7 +354,7 @@ pub(crate) mod tests {
         PublishedView {
             at: Time::ZERO,
             status,
-            former_voters: BTreeSet::new(),
+            former_voters: Arc::default(),
             origin: Default::default(),
             quorum: Quorum::new(has_leader, missing.to_vec()),
             crowded_zone: None,
