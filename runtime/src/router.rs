@@ -30,12 +30,12 @@ use crate::runtime::Clock;
 
 /// The number of counter stripes that threads are spread over.
 const STRIPES: usize = 16;
-/// The kinds of requests that have their own turn counter: three fixed kinds, plus a prime number
+/// The kinds of requests that have their own turn counter: four fixed kinds, plus a prime number
 /// of buckets for reads, chosen by their first table.
-const KINDS: usize = 64;
+const KINDS: usize = 65;
 /// The kind of requests whose affinity key has a node. If they used up the turns of their table,
 /// sessions of two requests each would all begin at the same one of two replicas.
-const STICKY: usize = 2;
+const STICKY: usize = 3;
 /// The retry budget: two retries for every ten requests, and one more each [`REFRESH`].
 const RETRY_SHARE: i64 = 2;
 /// The most retries that may be sent in one burst.
@@ -233,18 +233,19 @@ struct Cached {
     routes: Arc<Routes<Clock>>,
 }
 
-/// Returns the index of the request's turn counter: owner only, any node, or reads of a table.
+/// Returns the index of the request's turn counter: owner only, any node, any database, or reads of
+/// a table.
 fn kind(request: &Request) -> usize {
     if request.role.is_some() || request.to_owner || !request.writes.is_empty() {
         return 0;
     }
     let Some(table) = request.reads.first() else {
-        return 1;
+        return 1 + usize::from(request.needs_database);
     };
     let hash = table.bytes().fold(0_usize, |hash, byte| {
         hash.wrapping_mul(31).wrapping_add(byte.into())
     });
-    3 + hash % (KINDS - 3)
+    4 + hash % (KINDS - 4)
 }
 
 thread_local! {
@@ -573,6 +574,20 @@ mod tests {
             }
             assert_eq!(readers, [(NodeId(2), 50), (NodeId(3), 50)].into());
         }
+    }
+
+    #[test]
+    fn queries_without_a_table_reach_every_node_when_interleaved_with_plain_requests() {
+        let router = router(2);
+        let query = Request {
+            needs_database: true,
+            ..Request::default()
+        };
+        let after_plain_request = |_: &u32| {
+            pick(&router, &Request::default()).forget();
+            pick(&router, &query).forget() == NodeId(1)
+        };
+        assert_eq!((0..100).filter(after_plain_request).count(), 50);
     }
 
     fn read_with_affinity(router: &Router, table: &str, key: u64) -> NodeId {
