@@ -11,6 +11,7 @@
 pub(crate) mod service_task;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -201,8 +202,11 @@ impl Services {
     fn took(&self, from: NodeId, bytes: usize) {
         let waiting = self.received_bytes.lock();
         let mut waiting = waiting.unwrap_or_else(PoisonError::into_inner);
-        if let Some(waiting) = waiting.get_mut(&from) {
-            *waiting -= bytes.max(COST_MIN);
+        if let Entry::Occupied(mut waiting) = waiting.entry(from) {
+            *waiting.get_mut() -= bytes.max(COST_MIN);
+            if *waiting.get() == 0 {
+                waiting.remove();
+            }
         }
     }
 
@@ -307,6 +311,8 @@ mod tests {
         services.took(NodeId(1), long.len());
         services.receive(NodeId(1), long);
         assert_eq!(services.received.len(), 6);
+        services.took(NodeId(2), RECEIVED_BYTES_MAX / 4);
+        assert_eq!(services.received_bytes.lock().unwrap().len(), 1);
     }
 
     #[test]
