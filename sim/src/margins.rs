@@ -6,7 +6,7 @@
 
 use crate::checkers::Checkers;
 use crate::expect::{Claim, Compare, Count, Expectation, When};
-use crate::plan::{Fault, Hostile, NodeCommand, Plan, Who};
+use crate::plan::{Fault, Hostile, NodeCommand, Plan, ScheduledFault, Setting, Who};
 use crate::span::Span;
 
 /// When the first reader begins.
@@ -107,11 +107,17 @@ fn covers_no_time(expectation: &Expectation) -> bool {
 }
 
 fn hostile_voter(plan: &Plan) -> Option<String> {
+    let is_target = |it: &Setting| it.key == "voter_management.target" && it.value != "0";
+    let has_target = plan.settings.iter().any(is_target);
     let fault = plan.faults.iter().find(|it| {
         let Fault::Hostile(who, kind) = it.fault else {
             return false;
         };
-        matches!(who, Who::Role(_)) && kind != Hostile::Client
+        let is_promoted = |it: &ScheduledFault| {
+            matches!(it.fault, Fault::Ask(_, NodeCommand::AddVoter(node)) if who == Who::Node(node))
+        };
+        let may_vote = matches!(who, Who::Role(_)) || has_target || plan.faults.iter().any(is_promoted);
+        may_vote && kind != Hostile::Client
     })?;
     Some(format!(
         "`{fault}` may hit a voter, and Raft does not tolerate Byzantine voters"

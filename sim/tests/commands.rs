@@ -407,6 +407,11 @@ fn run_warns_of_an_expectation_that_cannot_fail_and_of_a_hostile_voter() {
     let out = printed(text, &["--quiet"]);
     assert!(out.contains("is met immediately"), "{out}");
     assert!(out.contains("may hit a voter"), "{out}");
+    for promotion in ["at 1s add voter n3", "config voter_management.target 3"] {
+        let text = format!("nodes 3\nvoters 1\n{promotion}\nat 2s hostile n3 for 1ms\nend at 3s");
+        let out = printed(&text, &["--quiet"]);
+        assert!(out.contains("may hit a voter"), "{out}");
+    }
     for claim in ["gap <= 9s", "deaths 0", "terms < 5"] {
         let out = printed(&format!("expect {claim} within 5s"), &["--quiet"]);
         assert!(out.contains("is met immediately"), "{out}");
