@@ -33,7 +33,29 @@ fn each_attack_alone_breaks_nothing() {
 
 #[test]
 fn hostile_client_turns_the_promotion_of_learners_off() {
-    let text = "nodes 5\nvoters 3\nat 2s hostile client of n1\nend at 6s";
-    let plan = quorate_sim::plan::Plan::from_text("client", text).expect("a plan");
-    assert!(des::run(&plan, Options::default()).is_ok());
+    assert_passes("nodes 5\nvoters 3\nat 2s hostile client of n1\nend at 6s");
+}
+
+fn assert_passes(text: &str) {
+    let plan = quorate_sim::plan::Plan::from_text("hostile", text).expect("a plan");
+    let report = des::run(&plan, Options::default());
+    assert!(report.is_ok(), "{:?}", report.violation);
+}
+
+#[test]
+fn removed_node_ends_also_after_a_hostile_fault() {
+    assert_passes(
+        "nodes 4\nvoters 3\nat 1s hostile client of n2 for 1s\nat 3s ask leader remove-node n4\n\
+         expect gone n4 within 5s\nend at 9s",
+    );
+}
+
+#[test]
+fn liar_may_leave_its_own_transactions_in_doubt() {
+    assert_passes(
+        "nodes 6\nvoters 2\nconfig bootstrap agreed\nseed 40111000001\nclients none\n\
+         zombies none\nreaders none\nmessages every 1s\nsessions 2 every 200ms\n\
+         at 1.548s hostile n6 for 1.5s\nat 3.002s crash n4, restart after 3ms\n\
+         heal at 4.1s\nend at 15s",
+    );
 }

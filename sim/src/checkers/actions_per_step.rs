@@ -1,6 +1,7 @@
 //! One step emits a bounded number of actions, whatever a peer sends. Committed entries do not
 //! count: the host gets them all at once, which after a restart may be everything since the last
-//! snapshot. Commands forwarded to a new leader have a bound of their own, because up to
+//! snapshot. Nor do the answers to the host, which `answered_once` limits to one for each of its
+//! commands. Commands forwarded to a new leader have a bound of their own, because up to
 //! `control.proposals_max` of them may have waited for one.
 
 use quorate_core::control;
@@ -10,7 +11,7 @@ use quorate_core::wire::Message;
 use super::Verdict;
 
 /// Actions of one step in a cluster of this many nodes. The largest legal bursts are a leader's
-/// appends to all followers, the answers to all waiting proposals, and the messages that waited for
+/// appends to all followers, the answers to all forwarded proposals, and the messages that waited for
 /// one sync.
 #[must_use]
 pub fn actions_max(nodes: usize) -> usize {
@@ -29,13 +30,18 @@ pub fn check(actions: &[Action], nodes: usize) -> Verdict {
     if actions.len() <= COMMANDS_MAX.min(actions_max(nodes)) {
         return Ok(());
     }
-    let is_decided = |it: &&Action| matches!(it, Action::Machines(MachineWork::Apply { .. }));
+    let is_for_host = |it: &&Action| {
+        matches!(
+            it,
+            Action::Machines(MachineWork::Apply { .. }) | Action::Reply { .. }
+        )
+    };
     let is_forward = |it: &Message| matches!(it, Message::Control(control::Message::Forward(_)));
     let is_command =
         |it: &&Action| matches!(it, Action::Send { message, .. } if is_forward(message));
-    let decided = actions.iter().filter(is_decided).count();
+    let for_host = actions.iter().filter(is_for_host).count();
     let commands = actions.iter().filter(is_command).count();
-    let actions = actions.len() - decided;
+    let actions = actions.len() - for_host;
     must!(
         actions - commands <= actions_max(nodes) && commands <= COMMANDS_MAX,
         "one step emitted {actions} actions, which exceeds the limit"

@@ -34,8 +34,13 @@ impl Checker {
     /// Whether a node was admitted after the entry `at` had removed it.
     #[must_use]
     pub fn is_undone(&self, node: NodeId, at: LogIndex) -> bool {
-        let (applied, removed) = &self.removed;
-        at < *applied && removed.get(&node) != Some(&at)
+        at < self.removed.0 && !self.is_removed(node, at)
+    }
+
+    /// Whether the entry `at` has removed a node, and no later entry has admitted it.
+    #[must_use]
+    pub fn is_removed(&self, node: NodeId, at: LogIndex) -> bool {
+        self.removed.1.get(&node) == Some(&at)
     }
 
     /// A node announces that it has left. `known` are the voters in its own log, which may not yet

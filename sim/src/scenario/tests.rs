@@ -488,6 +488,11 @@ fn bootstrap_that_does_not_end_after_the_heal_is_a_lack_of_progress() {
 }
 
 #[test]
+fn leader_that_resumes_may_refuse_all_waiting_reads_at_once() {
+    assert_passes("nodes 3\nreaders 100\nat 5s pause leader for 12s\nend at 20s");
+}
+
+#[test]
 fn cluster_survives_a_flipped_bit_and_a_failed_sync() {
     let marks = assert_passes(
         "nodes 5\nat 5s flip bit on n2\nat 6s crash n2, restart after 1s\n\

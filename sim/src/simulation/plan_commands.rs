@@ -247,10 +247,14 @@ impl Simulation {
     /// Ends the process of a node that learns of its removal by the entry `at`, unless it has been
     /// admitted since.
     pub(super) fn on_removed(&mut self, index: usize, at: LogIndex) {
-        let is_undone = (self.checkers.leavers_hand_over).is_undone(self.hosts[index].id, at);
-        // A hostile peer may have forged the rejection.
-        if !self.had_hostile_peer && !is_undone {
-            verify!(self: leavers_hand_over.rejected(self.hosts[index].id));
+        let (id, removals) = (self.hosts[index].id, &self.checkers.leavers_hand_over);
+        // A hostile peer may forge a rejection, and ignores its own.
+        let is_believed = match self.had_hostile_peer {
+            true => removals.is_removed(id, at) && !self.is_ever_hostile(id),
+            false => !removals.is_undone(id, at),
+        };
+        if is_believed {
+            verify!(self: leavers_hand_over.rejected(id));
             self.hosts[index].condition = Condition::Gone;
         }
     }

@@ -506,7 +506,10 @@ impl Simulation {
         }
         for index in 0..self.hosts.len() {
             let host = &self.hosts[index];
-            let oldest = host.account.prepared.values().min_by_key(|it| it.since);
+            // A liar can leave its own transactions in doubt.
+            let prepared = host.account.prepared.values();
+            let honest = prepared.filter(|it| it.transfer < FORGED_TRANSFERS);
+            let oldest = honest.min_by_key(|it| it.since);
             let process = host.process.as_ref().filter(|_| !host.is_stalled());
             let (Some(oldest), Some(process)) = (oldest, process) else {
                 continue;
