@@ -14,7 +14,7 @@ use event_listener::Event;
 use quorate_core::control::{PlacementState, RoleSpec, RoleState};
 use quorate_core::health::{LinkHealth, PartitionStatus, PublishedLink};
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Zone};
-use quorate_core::membership::{Member, State};
+use quorate_core::membership::{Member, Reason, State};
 use quorate_core::metrics::Metrics;
 use quorate_core::node::{Quorum, Status, View};
 use quorate_core::time::Time;
@@ -157,6 +157,8 @@ pub(crate) struct PublishedView {
     pub(crate) wait_for_members: Option<Duration>,
     /// A voter has rejected this node, and no voter has admitted it since.
     pub(crate) is_rejected: bool,
+    /// The reason of the last rejection by any member.
+    rejection_reason: Option<Reason>,
     pub(crate) metrics: Metrics,
 }
 
@@ -240,6 +242,7 @@ impl PublishedView {
             has_left: own.is_some_and(|it| it.state == State::Left),
             wait_for_members: node.wait_for_members(),
             is_rejected: node.raft().is_rejected(),
+            rejection_reason: node.membership().rejection(),
             metrics: node.metrics(),
             status,
         }
@@ -255,6 +258,14 @@ impl PublishedView {
                 self.status.me.node
             )
         })
+    }
+
+    /// The entry that has removed this node, if the cluster rejects it for that.
+    pub(crate) fn removed_at(&self) -> Option<LogIndex> {
+        let Some(Reason::Removed { at }) = self.rejection_reason else {
+            return None;
+        };
+        self.rejection().map(|_| at)
     }
 
     /// Whether this node has left, or the cluster rejects it.
@@ -380,6 +391,7 @@ pub(crate) mod tests {
             has_left: false,
             wait_for_members: Some(Duration::ZERO),
             is_rejected: false,
+            rejection_reason: None,
             metrics: Metrics::default(),
         }
     }

@@ -573,6 +573,12 @@ impl Membership {
         self.flap_damping.is_waiting()
     }
 
+    /// Why members reject this node; `None` once one accepts its messages.
+    #[must_use]
+    pub fn rejection(&self) -> Option<Reason> {
+        self.rejected
+    }
+
     /// Counters so far.
     #[must_use]
     pub fn stats(&self) -> Stats {

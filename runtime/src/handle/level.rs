@@ -10,9 +10,9 @@ use crate::runtime::Runtime;
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Raises the cluster's feature level to exactly `to`. This cannot be undone, so make it the
     /// last step of an upgrade, when every node runs the new build and you will not roll back.
-    /// Returns when this node has applied the change. [`status`](Self::status) reports the current
-    /// level and the levels that this build supports. See `docs/upgrade.md`. If the future is
-    /// dropped, the level may still be raised.
+    /// Returns when this node has applied the change, or after `control.proposal_timeout` if it
+    /// lags. [`status`](Self::status) reports the current level and the levels that this build
+    /// supports. See `docs/upgrade.md`. If the future is dropped, the level may still be raised.
     ///
     /// # Errors
     /// [`Error::NotDecided`] with `Refused::Level` when a node does not support the level yet, or

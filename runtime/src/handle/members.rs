@@ -83,10 +83,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// As [`join_cluster`](Self::join_cluster), and [`Error::Refused`] when a different node
     /// answers at `address`. This node keeps dialling the address after an error. For a removed
     /// node, [`Error::NotDecided`] when this one does not vote, [`Error::NoDecision`] without a
-    /// quorum, and `Refusal::Unknown` when it is admitted but has not joined yet.
+    /// quorum, and `Refusal::Unknown` when it is admitted but has not joined yet. That is also the
+    /// error of a node that lags too far behind the log to know of a removal.
     pub async fn add_node(&self, node: NodeId, address: SocketAddr) -> Result<Member, Error> {
         // This node may not have applied a removal yet. Adding must also work without a quorum.
-        let _unconfirmed = self.ask(Command::ConfirmRead).await;
+        if self.ask(Command::ConfirmRead).await.is_err() && self.view().await?.status.has_quorum {
+            self.catch_up().await?;
+        }
         let add = Command::AddNode { node, address };
         let mut answer = self.reach(add.clone()).await;
         if let Err(Error::Refused(Refusal::Removed { .. })) = answer {
@@ -105,9 +108,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Removes a node from the cluster, alive or dead, through an entry in the control log. Returns
-    /// when this node has applied the entry, or, if it removes itself, when it is rejected. A voter
-    /// is demoted first (see `voter_management`); then every node marks it as left, closes its
-    /// connections and rejects it until `add_node`.
+    /// when this node has applied the entry, or, if it removes itself, when it is rejected. A node
+    /// that lags waits for the entry at most `control.proposal_timeout`. A voter is demoted first
+    /// (see `voter_management`); then every node marks it as left, closes its connections and
+    /// rejects it until `add_node`.
     ///
     /// This does not wait for the demotion, which cannot happen during a pause, for the last voter,
     /// or while too few of the other voters live. Stop a voter only when another node lists it as
@@ -137,6 +141,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
         // The leader may close the connection before it sends the answer or the commit index.
         let rejected = async {
+            // A rejection is reported only once.
+            if let Some(at) = self.view().await?.removed_at() {
+                return Ok(at);
+            }
             while let Some(event) = events.next().await {
                 if let Ok(ClusterEvent::JoinRejected { reason, .. }) = event.map(|it| it.event)
                     && let Reason::Removed { at } = reason
@@ -290,14 +298,20 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 
     /// Proposes an idempotent command and returns its effect. A command that the log refuses is an
     /// error. The leader's answer may reach a follower before the entry does, so this also waits
-    /// until this node has applied it.
+    /// until this node has applied it, for at most `control.proposal_timeout`.
     pub(super) async fn decide(&self, command: control::Command) -> Result<Effect, Error> {
+        let (index, effect) = self.commit(command).await?;
+        self.context()?.until_applied(index).await;
+        Ok(effect)
+    }
+
+    /// Like [`decide`](Self::decide), but returns the index of the entry instead of waiting for it.
+    pub(super) async fn commit(
+        &self,
+        command: control::Command,
+    ) -> Result<(LogIndex, Effect), Error> {
         match self.propose(command).await {
-            Ok(applied) => {
-                let effect = applied.outcome.map_err(Error::NotDecided)?;
-                self.context()?.until_applied(applied.index).await;
-                Ok(effect)
-            }
+            Ok(applied) => Ok((applied.index, applied.outcome.map_err(Error::NotDecided)?)),
             Err(error) => Err(self.with_problems(error).await),
         }
     }

@@ -69,13 +69,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             }
             let peer = view.status.me;
             let drain = PlacementCommand::Drain { peer };
-            self.decide(control::Command::Placement(drain)).await
+            self.commit(control::Command::Placement(drain)).await
         };
         let Some(decided) = runtime.within(timeout, decided).await else {
             let problems = self.health_check().await.problems;
             return Err(Error::NoDecision { problems });
         };
-        decided?;
+        let (index, _) = decided?;
         let context = &self.running()?.context;
         // A node that has drained already may send no second `Drained`.
         let has_nothing = |view: &PublishedView| {
@@ -105,7 +105,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 runtime.sleep(drain::HAND_OVER_AGAIN).await;
             }
         };
-        let work = drain::as_long_as(context, |view| view.is_draining && !view.has_left, work);
+        let work = async {
+            context.published.applied(index).await;
+            drain::as_long_as(context, |view| view.is_draining && !view.has_left, work).await
+        };
         let work = context.tasks.until_stopped(work);
         let ended = runtime.within(end.since(self.now()), work).await;
         if ended == Some(Some(true)) {
@@ -154,13 +157,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Restarts the nodes one at a time, each by its own [`RestartMethod`](crate::RestartMethod),
-    /// while the others keep serving. Returns the plan's log index once this node has applied it.
-    /// Every later leader continues the plan, even when this node restarts.
-    /// [`ClusterEvent::Restart`] reports progress and the result.
+    /// while the others keep serving. Returns the plan's log index once this node has applied it,
+    /// or after `control.proposal_timeout` if it lags. Every later leader continues the plan, even
+    /// when this node restarts. [`ClusterEvent::Restart`] reports progress and the result.
     ///
     /// Before a node restarts, it hands over leadership, roles and sessions, and answers its
-    /// pending requests. It waits for its transactions as [`drain`](Self::drain) does, for at most
-    /// a quarter of `timeout`.
+    /// pending requests. It waits for them a quarter of `timeout`, at least 30 s, and as long again
+    /// while it refuses new ones. Then it logs a warning, and restarts anyway. It waits for its
+    /// transactions as [`drain`](Self::drain) does, for at most a quarter of `timeout`.
     ///
     /// The leader restarts last. The next node follows when the previous one has
     /// been healthy for `verify` and the cluster can do without the next one: a majority of the

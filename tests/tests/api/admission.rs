@@ -26,7 +26,7 @@ use quorate_tokio::runtime::TokioRuntime;
 
 use crate::refusals::{frame_of, hello_and_all, refused};
 
-use crate::start::FaultyDisk;
+use crate::start::{FaultyDisk, LaggingPair};
 
 async fn joined<S: Runtime>(
     test_cluster: &TestCluster,
@@ -494,7 +494,33 @@ async fn node_that_removes_itself_does_not_wait_for_the_entry() {
     leader(&node).await;
     let removal = node.remove_node(NodeId(4));
     let removed = with_timeout(&TokioRuntime::default(), "the removal", removal).await;
-    removed.expect("a quorum decides");
+    let at = removed.expect("a quorum decides");
+
+    // The members report no second rejection, and the node reaches no leader.
+    let is_rejected = async || node.health_check().await.to_string().contains("rejects");
+    let again = async {
+        while !is_rejected().await {
+            tokio::task::yield_now().await;
+        }
+        node.remove_node(NodeId(4)).await
+    };
+    let again = with_timeout(&TokioRuntime::default(), "the second call", again).await;
+    assert_eq!(again, Ok(at));
+}
+
+#[tokio::test]
+async fn node_that_lags_behind_a_removal_does_not_report_the_node_as_added() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let pair = LaggingPair::new(&cluster, || {}).await;
+    let seed = pair.voter.local_addr().expect("it listens");
+    let third = joined::<TokioRuntime>(&cluster, 3, seed).await;
+    members(&pair.learner, 3).await;
+    pair.stall_learner().await;
+    let (node, address) = (NodeId(3), third.local_addr().expect("it listens"));
+    pair.voter.remove_node(node).await.expect("a quorum");
+    let added = pair.learner.add_node(node, address).await;
+    assert_eq!(added, Err(Refusal::Unknown.into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

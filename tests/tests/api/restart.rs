@@ -7,11 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, yield_now, zip};
-use quorate_runtime::control::{Command::Barrier, RestartEnd};
+use quorate_runtime::control::RestartEnd;
 use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -25,7 +24,7 @@ use quorate_tests::cluster::{
 };
 use quorate_tokio::runtime::TokioRuntime;
 
-use crate::start::FaultyDisk;
+use crate::start::LaggingPair;
 
 on_both_runtimes!(
     rolling_restart_restarts_each_node_once_and_the_leader_last,
@@ -376,35 +375,38 @@ async fn node_whose_turn_has_begun_does_not_restart_while_it_reaches_no_quorum()
 }
 
 #[tokio::test]
+async fn drain_of_a_node_that_lags_waits_until_its_timeout() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let pair = LaggingPair::new(&TestCluster::new(directory.path()), || {}).await;
+    pair.stall_learner().await;
+    let drained = pair.learner.drain(TIMEOUT);
+    let resumed = async {
+        // Each of these calls waits `proposal_timeout` for its entry.
+        for _ in 0..2 {
+            let begun = pair.learner.rolling_restart(Restart::default()).await;
+            assert_eq!(begun, Err(Refusal::Unknown.into()));
+        }
+        pair.resume_learner();
+    };
+    assert_eq!(zip(drained, resumed).await.0, Ok(()));
+}
+
+#[tokio::test]
 async fn node_that_lags_behind_the_end_of_its_plan_does_not_restart() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (test_cluster, disk) = (TestCluster::new(directory.path()), FaultyDisk::default());
-    let voter = test_cluster.started::<TokioRuntime>(1, 1).await;
     let (turns, turn) = async_channel::unbounded();
     let hook = move || turns.try_send(()).expect("it is unbounded");
-    let builder = test_cluster
-        .node::<TokioRuntime>(2, 1)
-        .disk(Box::new(disk.clone()))
-        .configure(|config| config.control.proposal_timeout = Duration::from_secs(1))
-        .restart_by(RestartMethod::Hook(Arc::new(hook)));
-    let due = builder.build().await.expect("a node");
-    due.start().await.expect("it starts");
-    let seeds = Vec::from_iter(voter.local_addr());
-    due.join_cluster(seeds).await.expect("it joins");
-    members(&voter, 2).await;
-    let (plan, request) = hold_in_its_turn(&due, &voter).await;
-
-    // The leader sends no more entries once too many are unconfirmed.
-    disk.is_stuck.store(true, Ordering::SeqCst);
-    let barrier = async || voter.propose(Barrier).await.expect("applied").index;
-    while barrier().await.0 < due.status().await.expect("it runs").applied.0 + 100 {}
+    let pair = LaggingPair::new(&TestCluster::new(directory.path()), hook).await;
+    let voter = &pair.voter;
+    let (plan, request) = hold_in_its_turn(&pair.learner, voter).await;
+    pair.stall_learner().await;
     voter.cancel_restart(plan).await.expect("a quorum");
-    let cancelled = barrier().await;
+    let cancelled = voter.status().await.expect("it runs").applied;
     drop(request);
 
     // The leader commits the node's barrier. The node does not apply it, and so proposes another.
     let is_over = |it: &Status| it.applied.0 >= cancelled.0 + 2 || !turn.is_empty();
-    wait_for_status(&voter, |status| is_over(status).then_some(())).await;
+    wait_for_status(voter, |status| is_over(status).then_some(())).await;
     assert!(turn.is_empty(), "it restarts");
 }
 

@@ -574,6 +574,56 @@ impl Disk for FaultyDisk {
     }
 }
 
+/// The only voter, and a learner that can fall behind while it stays in contact.
+pub(crate) struct LaggingPair {
+    pub(crate) voter: ClusterNetworkManager,
+    /// It waits for a proposal for only a second.
+    pub(crate) learner: ClusterNetworkManager,
+    disk: FaultyDisk,
+}
+
+impl LaggingPair {
+    /// The learner calls `hook` to restart.
+    pub(crate) async fn new(
+        cluster: &TestCluster,
+        hook: impl Fn() + Send + Sync + 'static,
+    ) -> Self {
+        let (voter, disk) = (cluster.started(1, 1).await, FaultyDisk::default());
+        let builder = cluster
+            .node(2, 1)
+            .disk(Box::new(disk.clone()))
+            .configure(|config| config.control.proposal_timeout = Duration::from_secs(1))
+            .restart_by(quorate_runtime::RestartMethod::Hook(Arc::new(hook)));
+        let learner: ClusterNetworkManager = builder.build().await.expect("a node");
+        learner.start().await.expect("it starts");
+        let seeds = Vec::from_iter(voter.local_addr());
+        learner.join_cluster(seeds).await.expect("it joins");
+        leader(&learner).await;
+        LaggingPair {
+            voter,
+            learner,
+            disk,
+        }
+    }
+
+    /// Stalls the learner's disk, and writes until the leader sends it no more entries.
+    pub(crate) async fn stall_learner(&self) {
+        self.disk.is_stuck.store(true, Ordering::SeqCst);
+        loop {
+            let barrier = self.voter.propose(Command::Barrier).await;
+            let applied = self.learner.status().await.expect("it runs").applied;
+            if barrier.expect("a quorum").index.0 >= applied.0 + 100 {
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn resume_learner(&self) {
+        self.disk.is_stuck.store(false, Ordering::SeqCst);
+        self.disk.unblock.notify_one();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_disk_halts_the_node_for_good() {
     let directory = tempfile::tempdir().expect("a directory");
