@@ -20,9 +20,9 @@ use crate::runtime::Runtime;
 /// supervisors that restart only failed processes restart this one, too.
 pub const RESTART_EXIT_CODE: i32 = 75;
 
-/// How long the host may take to answer its pending requests before a restart. Only the plan's
+/// The host has at least this long to answer its pending requests before a restart. Only the plan's
 /// timeout limits the handover of sessions.
-const DRAIN: Duration = Duration::from_secs(30);
+const DRAIN_MIN: Duration = Duration::from_secs(30);
 /// How long requests are refused before the node stops. By then all nodes know that it is draining,
 /// and requests that were in flight go to another node.
 const REFUSE: Duration = Duration::from_millis(200);
@@ -66,13 +66,15 @@ pub(crate) async fn run<S: Runtime>(
     plan: LogIndex,
 ) {
     let serving = context.inbox.serving();
-    let answered = || context.runtime.within(DRAIN, serving.answered_so_far());
     let is =
         |holds: fn(&PublishedView) -> bool| context.published.view().is_some_and(|it| holds(&it));
-    // A transaction that stays in doubt must leave the node time to restart.
+    // A request that is never answered, or a transaction that stays in doubt, must leave
+    // the node time to restart.
     let view = context.published.view();
     let timeout = view.and_then(|it| Some(it.placement.restart.as_ref()?.schedule.timeout));
-    let wait_end = context.runtime.now() + timeout.unwrap_or_default() / 4;
+    let wait = timeout.unwrap_or_default() / 4;
+    let wait_end = context.runtime.now() + wait;
+    let answered = || (context.runtime).within(wait.max(DRAIN_MIN), serving.answered_so_far());
     let prepare = async {
         while !context.mailbox.is_closed() {
             drain::hand_over(&context, |_| {}).await;
@@ -88,7 +90,10 @@ pub(crate) async fn run<S: Runtime>(
             }
             serving.refuse(plan);
             context.runtime.sleep(REFUSE).await;
-            let _late = answered().await;
+            if answered().await.is_none() {
+                let (node, unanswered) = (context.name.node, serving.pending());
+                tracing::warn!(%node, unanswered, "no longer waits for requests before its restart");
+            }
             // A node that was cut off may have applied its turn, but not yet the end of the plan.
             // A read would not do: it also succeeds while the other voters' disks stall.
             let is_current = drain::decide(&context, control::Command::Barrier).await;
