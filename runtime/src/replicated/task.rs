@@ -16,7 +16,7 @@ use quorate_core::id::{ClientId, LogIndex};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::payload::Payload;
 use quorate_core::replicated::{
-    Checksum, Replica, ReplicaError, StateMachine, keep_apart, kept_apart,
+    Checksum, Replica, ReplicaError, StateMachine, keep_apart, kept_apart, saved_index,
 };
 use quorate_core::wire::codec;
 
@@ -260,14 +260,10 @@ impl<M: StateMachine> Task<M> {
                 let _driver_gone = context.mailbox.send(check).await;
             }
             if let Some((index, bytes)) = saved {
-                if kept_apart(&bytes).is_some() {
+                if kept_apart(&bytes).is_some() || saved_index(&bytes) > Some(index) {
                     // Commands continue meanwhile.
-                    let (context, slot) = (context.clone(), self.slot.clone());
-                    context.clone().tasks.spawn(async move {
-                        if transfer::until_held(&context, &slot).await {
-                            send_saved(&context, &slot, index, &bytes).await;
-                        }
-                    });
+                    let later = send_when_safe(context.clone(), self.slot.clone(), index, bytes);
+                    context.tasks.spawn(later);
                 } else {
                     send_saved(&context, &self.slot, index, &bytes).await;
                 }
@@ -561,6 +557,30 @@ impl<M: StateMachine> Task<M> {
             let error = self.slot.error().unwrap_or(Error::WrongAnswer);
             results.replies.push((waiters, Err(error)));
         }
+    }
+}
+
+/// Passes a saved state to the node once the log has reached its last entry. A state from another
+/// log halts before that; in a snapshot it would outlive its files. A state that is kept apart also
+/// waits until a majority holds it.
+async fn send_when_safe<S: Runtime>(
+    context: Arc<NodeContext<S>>,
+    slot: Arc<Slot>,
+    index: LogIndex,
+    bytes: Vec<u8>,
+) {
+    let apart = kept_apart(&bytes);
+    let last = saved_index(apart.map_or(&bytes, |it| it.head)).unwrap_or(index);
+    context
+        .tasks
+        .until_stopped(context.published.applied(last))
+        .await;
+    let is_reached = (context.published.view()).is_some_and(|it| it.status.applied >= last);
+    if is_reached
+        && slot.halted.get().is_none()
+        && (apart.is_none() || transfer::until_held(&context, &slot).await)
+    {
+        send_saved(&context, &slot, index, &bytes).await;
     }
 }
 

@@ -218,6 +218,44 @@ async fn state_with_an_entry_that_the_cluster_has_not_committed_halts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn state_that_is_ahead_of_the_log_gets_into_no_snapshot() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (path, test_cluster) = (directory.path(), TestCluster::new(directory.path()));
+    let start = async |snapshot_bytes, file: &str| {
+        let builder = test_cluster.node::<TokioRuntime>(1, 1);
+        let builder = builder.configure(move |config| config.raft.snapshot_bytes = snapshot_bytes);
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        let events = manager.subscribe_to_events();
+        let database = Sqlite::open(&path.join(file)).expect("a database");
+        let database = manager.replicated_on_disk("sqlite", database).await;
+        (manager, database.expect("it runs"), events)
+    };
+    let (manager, database, _) = start(1 << 20, "own.db").await;
+    assert_eq!(apply(&database, "CREATE TABLE people (name)").await, Ok(0));
+    for _ in 0..30 {
+        assert_eq!(
+            apply(&database, "INSERT INTO people VALUES ('p')").await,
+            Ok(1)
+        );
+    }
+    manager.shutdown().await;
+
+    // A snapshot is due while the node replays its log, before it can find the file to be ahead.
+    let mut foreign = Sqlite::open(&path.join("foreign.db")).expect("a database");
+    foreign.commit(LogIndex(1_000_000)).expect("it is written");
+    drop(foreign);
+    let (manager, _, mut events) = start(1024, "foreign.db").await;
+    let halted = events
+        .find(|it| matches!(it, Ok(it) if matches!(it.event, ClusterEvent::StateHalted { .. })));
+    with_timeout(&TokioRuntime::default(), "halt", halted).await;
+    manager.shutdown().await;
+
+    let (_manager, database, _) = start(1024, "empty.db").await;
+    assert_eq!(names(&database).await.len(), 30);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sqlite_is_equal_on_every_node_and_restarts_from_its_file() {
     let directory = tempfile::tempdir().expect("a directory");
     let (path, test_cluster) = (directory.path(), TestCluster::new(directory.path()));
