@@ -340,14 +340,16 @@ async fn ask<S: Runtime>(
     Ok(Pending { answer, session })
 }
 
-/// Waits for an answer, as long as the process that was asked is alive and its session lasts.
+/// Waits for an answer, as long as the process that was asked is alive and its session lasts. The
+/// session outlasts a short break of the connection.
 async fn wait<S: Runtime>(
-    context: &NodeContext<S>,
+    context: &Arc<NodeContext<S>>,
     asked: Process,
     mut pending: Pending,
     limit: Duration,
 ) -> io::Result<Answer> {
-    let end = context.runtime.now() + limit;
+    let mut connected_at = context.runtime.now();
+    let end = connected_at + limit;
     loop {
         let answer = context.runtime.within(CHECK_INTERVAL, &mut pending.answer);
         if let Some(answer) = answer.await {
@@ -355,11 +357,17 @@ async fn wait<S: Runtime>(
         }
         let view = context.published.view();
         let is_there = view.is_some_and(|view| view.is_live(asked));
-        let peer = context.directory.connected(asked.node);
+        let peer = context.directory.get(asked.node);
         if !is_there || peer.is_none_or(|it| it.session_generation() != pending.session) {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        if context.runtime.now() >= end {
+        let reached = context
+            .runtime
+            .within(CHECK_INTERVAL, reach(context, asked.node));
+        if let Some(Ok(_)) = reached.await {
+            connected_at = context.runtime.now();
+        }
+        if context.runtime.now() >= end.min(connected_at + REACH_TIMEOUT) {
             return Err(io::ErrorKind::TimedOut.into());
         }
     }

@@ -969,6 +969,111 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
     assert_eq!(applied, Ok(count + 1), "{new:?}");
 }
 
+/// A large state whose transfer reports that it has begun, and waits until `gate` is closed.
+#[derive(Clone)]
+struct SlowTransfer {
+    begun: async_channel::Sender<()>,
+    gate: async_channel::Receiver<()>,
+}
+
+impl Read for SlowTransfer {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        let _closed = futures_lite::future::block_on(self.gate.recv());
+        Ok(0)
+    }
+}
+
+impl StateMachine for SlowTransfer {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, _: Entry<()>) {}
+}
+
+impl StateOnDisk for SlowTransfer {
+    fn applied(&self) -> io::Result<LogIndex> {
+        Ok(LogIndex(0))
+    }
+
+    fn commit(&mut self, _: LogIndex) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        Ok(LARGE_LEN)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.begun.try_send(()).expect("it is unbounded");
+        Ok(Box::new(self.clone()))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_of_a_large_state_outlasts_a_break_of_its_connection() {
+    type Link = BrokenLink<TokioRuntime>;
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let ((begun, transfers), (open, gate)) =
+        (async_channel::unbounded(), async_channel::bounded(1));
+    let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
+    let through_proxy = listener.local_addr().expect("it listens");
+    let start = async |number| {
+        let builder = cluster.node::<Link>(number, 1).configure(move |config| {
+            config.raft.snapshot_bytes = 1024;
+            // The nodes and their session outlast the break.
+            (
+                config.membership.suspicion_permille,
+                config.membership.lifeguard.health_max,
+            ) = (100_000, 0);
+            config.transport.attempts = 15;
+            if number == 1 {
+                config.address = through_proxy;
+            }
+        });
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        let (begun, gate) = (begun.clone(), gate.clone());
+        let state = manager.replicated_on_disk("large", SlowTransfer { begun, gate });
+        let state = state.await.expect("it runs");
+        (manager, state)
+    };
+    let ((voter, state), (learner, copy)) = (start(1).await, start(2).await);
+    let proxy = Proxy::at(listener, voter.local_addr().expect("it listens"));
+    let _only_the_learner_dials = Link::cut(learner.local_addr().expect("it listens"));
+    while voter.get_all_metrics().node.raft.snapshots_taken < 3 {
+        state.apply(()).await.expect("it is the only voter");
+    }
+    learner
+        .join_cluster(vec![through_proxy])
+        .await
+        .expect("it joins");
+    let first = with_timeout(&runtime, "the transfer", transfers.recv()).await;
+    first.expect("it begins");
+
+    // The learner probes once a second, and checks its transfer as often.
+    let (cut, _connections) = (Link::cut(through_proxy), proxy.cut());
+    let probes = || learner.get_all_metrics().node.membership.ping_count;
+    let before = probes();
+    wait_for_status(&learner, |_| (probes() >= before + 3).then_some(())).await;
+    drop((cut, open));
+    let fetched = async {
+        while copy.read(|_| ()).await.is_err() {
+            runtime.sleep(Duration::from_millis(10)).await;
+        }
+    };
+    with_timeout(&runtime, "the state", fetched).await;
+    assert!(transfers.is_empty(), "it has begun again");
+}
+
 /// A counter that is too large for the log's snapshots. Its `restore` reports that it has begun,
 /// and waits until `gate` is closed.
 struct KeptApart {
