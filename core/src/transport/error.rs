@@ -73,9 +73,9 @@ pub enum CloseReason {
     /// The cluster was recovered, and one of the two nodes still has a log from before the
     /// recovery.
     #[error(
-        "the cluster was recovered, and {} has a log from before that: move the data directory of \
-         that node away and start it, to have it rebuilt",
-        if ours < theirs { "this node" } else { "the peer" }
+        "the cluster was recovered, and {side} has a log from before that: move the data directory \
+         of {side} away and start it, to have it rebuilt",
+        side = if ours < theirs { "this node" } else { "the peer" }
     )]
     WrongGeneration {
         /// What this node's log belongs to.

@@ -146,7 +146,7 @@ fn describe(event: &ClusterEvent) -> Option<(&'static str, String)> {
         }
         ClusterEvent::PeerRefused {
             address, reason, ..
-        } => ("warn", format!("{address} was refused: {reason}")),
+        } => ("warn", format!("no connection with {address}: {reason}")),
         ClusterEvent::CertificateEnds { left } => {
             let ends = crate::health::describe_expiry(*left);
             ("warn", format!("the certificate of this node {ends}"))
