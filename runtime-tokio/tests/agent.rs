@@ -205,12 +205,21 @@ async fn agent_does_not_start_without_a_way_to_stop_its_program() {
         cluster.until(why, has_refused).await;
         let ended = cluster.agent.as_mut().map(Child::wait);
         assert_eq!(ended.and_then(|it| it.ok()?.code()), Some(1));
-        let mut check = Command::new(QUORATE);
-        check.args(["config", "check", "--home", "n2"]);
-        let checked = check.current_dir(&cluster.directory).output();
-        let said = String::from_utf8(checked.expect("it runs").stderr);
-        assert!(said.expect("text").contains(why), "{why}");
+        assert!(config_check(&cluster).contains(why), "{why}");
     }
+    let hooks = "[roles.writer]\nacquired = ['/no/such']\nlost = ['true']\nstops_within = '10ms'";
+    cluster.start_agent(hooks, Stdio::null());
+    assert!(config_check(&cluster).contains("cannot execute /no/such to start it"));
+    let has_logged = async || cluster.read("log").contains("node=n2");
+    cluster.until("a log without colours", has_logged).await;
+}
+
+/// The complaints of `config check` about the agent's home.
+fn config_check(cluster: &Cluster) -> String {
+    let mut check = Command::new(QUORATE);
+    check.args(["config", "check", "--home", "n2"]);
+    let checked = check.current_dir(&cluster.directory).output();
+    String::from_utf8(checked.expect("it runs").stderr).expect("text")
 }
 
 fn is_running(pid: &str) -> bool {

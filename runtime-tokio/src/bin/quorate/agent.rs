@@ -141,6 +141,14 @@ pub(crate) fn check(home: &Path) -> Result<()> {
         let settings = Settings::read(home)?;
         settings.check(home)?;
         settings.check_programs()?;
+        // The agent starts in spite of this, and gives the role up each time.
+        for (role, hooks) in &settings.roles {
+            if let Some(program) = hooks.acquired.first() {
+                check_program(program).map_err(|why| {
+                    format!("{role}: cannot execute {program} to start it: {why}")
+                })?;
+            }
+        }
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use quorate_tokio::control::{self, PlacementCommand};
 use quorate_tokio::core::durable::STALL_TIMEOUT;
-use quorate_tokio::core::node::Command;
+use quorate_tokio::core::node::{Answer, Command};
 use quorate_tokio::core::raft::Role;
 use quorate_tokio::core::voters::VoterChange;
 use quorate_tokio::id::LogIndex;
@@ -288,10 +288,16 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
         let add = async || {
             let mut added = Ok(());
             for &address in addresses {
-                added = client
-                    .ask(Command::AddNode { node, address })
-                    .await
-                    .map(drop);
+                let answer = client.ask(Command::AddNode { node, address }).await;
+                if let Ok(Answer::Added(member)) = &answer
+                    && !addresses.contains(&member.address)
+                {
+                    warn(&format!(
+                        "{node} is a member at {}, not at {address}",
+                        member.address
+                    ));
+                }
+                added = answer.map(drop);
                 if !matches!(
                     added,
                     Err(CallError::Refused(Refusal::NobodyAnswered { .. }))
@@ -327,7 +333,9 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
     }
     if let Some(node) = options.remove {
         let members = client.members().await?;
-        if members.iter().all(|it| it.node != node) {
+        // After a restart, a node knows a voter that is down only from its log.
+        let votes = client.status().await?.voters.contains(node);
+        if !votes && members.iter().all(|it| it.node != node) {
             warn(&format!(
                 "{node} is unknown, and is removed anyway; `--add` undoes that"
             ));

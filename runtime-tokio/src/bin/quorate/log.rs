@@ -5,7 +5,7 @@
 //! queue, and are dropped when that is full.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::OnceLock;
 use std::sync::mpsc::{self, Sender, SyncSender};
@@ -50,6 +50,7 @@ pub(crate) fn start() -> io::Result<Flush> {
     })?;
     tracing_subscriber::fmt()
         .with_writer(|| Log::Stderr)
+        .with_ansi(io::stderr().is_terminal())
         .log_internal_errors(false)
         .init();
     Ok(Flush(QUEUE.get_or_init(|| queue).clone()))

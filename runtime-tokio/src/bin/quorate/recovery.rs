@@ -80,7 +80,8 @@ pub(crate) async fn restore(options: &RestoreOptions) -> Result<String> {
     stopped(&home).restore(&backup).await?;
     Ok(format!(
         "{}: begins with the state of the cluster {} as of entry {}. Move away this node's files \
-         of states on disk, then start it first. {OTHERS}\n",
+         of states on disk, then start it first. Restore on no other node: each restore begins a \
+         cluster of its own. {OTHERS}\n",
         home.display(),
         backup.cluster,
         backup.snapshot.meta().index
