@@ -439,7 +439,7 @@ async fn removal_waits_for_its_effect_and_remarks_on_an_unknown_node() {
     assert!(text.contains("n9 is unknown"), "{text}");
     let added = cluster.ask("members", "--add n2@127.0.0.1:1").await;
     let text = added.expect("it is a member");
-    assert!(text.contains("not at 127.0.0.1:1"), "{text}");
+    assert!(text.contains("instead of 127.0.0.1:1"), "{text}");
     // The second round shows that the advice works: n9 was removed again.
     for _ in 0..2 {
         let added = cluster.ask("members", "--add n9@127.0.0.1:1").await;

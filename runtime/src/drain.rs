@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_lite::future::{or, zip};
 use quorate_core::control::Command::Placement;
 use quorate_core::control::{self, PlacementCommand};
+use quorate_core::id::LogIndex;
 use quorate_core::membership::Member;
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::sessions;
@@ -52,7 +53,8 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
             }
         };
         let handed_over = async {
-            if decide(context, Placement(PlacementCommand::Drain { peer })).await {
+            let drain = Placement(PlacementCommand::Drain { peer });
+            if decide(context, drain).await.is_some() {
                 let both = zip(hand_over(context, |_| {}), until_released(context));
                 or(async { _ = both.await }, nobody_is_left).await;
             }
@@ -121,20 +123,19 @@ fn can_hand_over<S: Runtime>(context: &NodeContext<S>) -> bool {
     })
 }
 
-/// Proposes a command, and waits until the view shows it. Returns false if the command is
-/// refused, or if this node does not apply it in time.
+/// Proposes a command, and waits until the view shows it. Returns its index if it took
+/// effect. A node that lags waits only `control.proposal_timeout`, and may not have applied it.
 pub(crate) async fn decide<S: Runtime>(
     context: &NodeContext<S>,
     command: control::Command,
-) -> bool {
+) -> Option<LogIndex> {
     let request = None;
     let answer = context.command(Command::Propose { request, command }).await;
     let Some(Ok(Answer::Applied { index, outcome })) = answer else {
-        return false;
+        return None;
     };
     context.until_applied(index).await;
-    let view = context.published.view();
-    outcome.is_ok() && view.is_some_and(|it| it.status.applied >= index)
+    outcome.ok().map(|_| index)
 }
 
 /// Moves the sessions that this node owns to other nodes. A draining node also moves its backup

@@ -68,8 +68,8 @@ pub(crate) async fn run<S: Runtime>(
     let serving = context.inbox.serving();
     let is =
         |holds: fn(&PublishedView) -> bool| context.published.view().is_some_and(|it| holds(&it));
-    // A request that is never answered, or a transaction that stays in doubt, must leave
-    // the node time to restart.
+    // A transaction that stays in doubt must leave the node time to restart. So does a request
+    // that is never answered, if the timeout is well above twice `DRAIN_MIN`.
     let view = context.published.view();
     let timeout = view.and_then(|it| Some(it.placement.restart.as_ref()?.schedule.timeout));
     let wait = timeout.unwrap_or_default() / 4;
@@ -96,7 +96,9 @@ pub(crate) async fn run<S: Runtime>(
             }
             // A node that was cut off may have applied its turn, but not yet the end of the plan.
             // A read would not do: it also succeeds while the other voters' disks stall.
-            let is_current = drain::decide(&context, control::Command::Barrier).await;
+            let barrier = drain::decide(&context, control::Command::Barrier).await;
+            let applied = context.published.view().map(|it| it.status.applied);
+            let is_current = barrier.is_some() && applied >= barrier;
             // Meanwhile a link may have failed, or the node may have got sessions.
             if is_current && !is(|view| view.is_only_bridge) && drain::is_handed_over(&context) {
                 return;

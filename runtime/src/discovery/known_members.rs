@@ -46,7 +46,7 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
     }
     // A learner may start late, and know no address that is still right. So this boot keeps
     // dialling the addresses at which it has not met a member, although the file drops them.
-    let mut unseen = kept.clone();
+    let (mut unseen, mut reported) = (kept.clone(), kept.clone());
     let (mut is_over, mut rejoined) = (false, context.published.rejoined.listen());
     let mut has_write_failed = false;
     while !is_over {
@@ -80,7 +80,6 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             let measured: BTreeSet<NodeId> = measured.map(|it| it.node).collect();
             there.sort_by_key(|it| (!measured.contains(&it.node), !it.state.is_live()));
         }
-        let unseen_before = unseen.len();
         unseen.retain(|at| view.members.iter().all(|it| it.address != *at));
         let me = context.name.node;
         let others = there.iter().filter(|it| it.node != me);
@@ -101,7 +100,12 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
             );
         }
         known.truncate(ADDRESSES_MAX);
-        if known == kept && unseen.len() == unseen_before && !has_joined && !has_write_failed {
+        let seeds = without_dead([known.as_slice(), &unseen].concat(), &view.members);
+        if seeds != reported || has_joined {
+            is_over = is_over || !report_addresses(&context, SOURCE, seeds.clone()).await;
+            reported = seeds;
+        }
+        if known == kept && !has_joined && !has_write_failed {
             continue;
         }
         let text: String = known.iter().map(|address| format!("{address}\n")).collect();
@@ -116,8 +120,6 @@ pub(super) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf)
         if let Err(error) = written {
             tracing::warn!(%error, "cannot save the addresses of the members");
         }
-        let seeds = without_dead([known.as_slice(), &unseen].concat(), &view.members);
-        is_over = is_over || !report_addresses(&context, SOURCE, seeds).await;
         kept = known;
     }
 }
@@ -147,19 +149,4 @@ fn changes_addresses(next: &Result<TimestampedEvent, Lagged>) -> bool {
                 | ClusterEvent::Removed { .. }
         )
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::published_view::tests::view;
-
-    #[test]
-    fn dead_members_are_no_seeds() {
-        let members = view(&[1], &[State::Alive, State::Dead, State::Suspect], &[]).members;
-        let [alive, dead, suspect] = [0, 1, 2].map(|index| members[index].address);
-        let unseen = ([10, 0, 9, 9], 7000).into();
-        let seeds = without_dead(vec![alive, dead, suspect, unseen], &members);
-        assert_eq!(seeds, [alive, suspect, unseen]);
-    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_lite::future::or;
 use quorate_core::control::{self, Effect};
 use quorate_core::id::{LogIndex, NodeId};
-use quorate_core::membership::{Member, Reason, State};
+use quorate_core::membership::{Member, State};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::raft::Waiting;
 
@@ -25,6 +25,9 @@ use crate::yielding::yield_on_error;
 const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a join checks whether an earlier one has ended.
 const JOIN_AGAIN: Duration = Duration::from_millis(100);
+
+/// How often a node that removes itself checks whether the cluster rejects it.
+const REJECTION_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Joins a cluster through `seeds`, the addresses of some of its members. Returns when one of
@@ -128,7 +131,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// non-voter tries to remove another node: call it on a voter instead. [`Error::NoDecision`]
     /// when there is no quorum to decide it.
     pub async fn remove_node(&self, node: NodeId) -> Result<LogIndex, Error> {
-        let mut events = self.subscribe_to_events();
         let decided = async {
             let remove = control::Command::RemoveNode { node };
             let Effect::Removed { at } = self.decide(remove).await? else {
@@ -141,18 +143,13 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
         // The leader may close the connection before it sends the answer or the commit index.
         let rejected = async {
-            // A rejection is reported only once.
-            if let Some(at) = self.view().await?.removed_at() {
-                return Ok(at);
-            }
-            while let Some(event) = events.next().await {
-                if let Ok(ClusterEvent::JoinRejected { reason, .. }) = event.map(|it| it.event)
-                    && let Reason::Removed { at } = reason
-                {
+            // The view, because the event may have come before this call, and is not repeated.
+            loop {
+                if let Some(at) = self.view().await?.removed_at() {
                     return Ok(at);
                 }
+                self.inner.runtime.sleep(REJECTION_CHECK_INTERVAL).await;
             }
-            Err(self.stop_reason())
         };
         or(decided, rejected).await
     }

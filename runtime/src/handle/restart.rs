@@ -163,8 +163,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ///
     /// Before a node restarts, it hands over leadership, roles and sessions, and answers its
     /// pending requests. It waits for them a quarter of `timeout`, at least 30 s, and as long again
-    /// while it refuses new ones. Then it logs a warning, and restarts anyway. It waits for its
-    /// transactions as [`drain`](Self::drain) does, for at most a quarter of `timeout`.
+    /// while it refuses new ones. Then it logs a warning and restarts anyway, unless `timeout` has
+    /// ended the plan. It waits for its transactions as [`drain`](Self::drain) does, for at most a
+    /// quarter of `timeout`.
     ///
     /// The leader restarts last. The next node follows when the previous one has
     /// been healthy for `verify` and the cluster can do without the next one: a majority of the

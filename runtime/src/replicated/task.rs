@@ -44,6 +44,8 @@ const BACKLOG_PER_COMMIT: usize = 64;
 /// whole log arrives at once.
 const SLICE_COMMANDS: usize = 256;
 const SLICE_BYTES: usize = 64 << 10;
+/// How often a saved state that is ahead of the log checks whether the log has reached it.
+const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A larger state on disk is stored outside the log's snapshots.
 const SAVED_BYTES_MAX: u64 = 16 << 20;
 
@@ -571,15 +573,17 @@ async fn send_when_safe<S: Runtime>(
 ) {
     let apart = kept_apart(&bytes);
     let last = saved_index(apart.map_or(&bytes, |it| it.head)).unwrap_or(index);
-    context
-        .tasks
-        .until_stopped(context.published.applied(last))
-        .await;
-    let is_reached = (context.published.view()).is_some_and(|it| it.status.applied >= last);
-    if is_reached
-        && slot.halted.get().is_none()
-        && (apart.is_none() || transfer::until_held(&context, &slot).await)
+    while context
+        .published
+        .view()
+        .is_none_or(|it| it.status.applied < last)
     {
+        context.tasks.pause(LOG_CHECK_INTERVAL).await;
+        if slot.halted.get().is_some() || context.mailbox.is_closed() {
+            return;
+        }
+    }
+    if apart.is_none() || transfer::until_held(&context, &slot).await {
         send_saved(&context, &slot, index, &bytes).await;
     }
 }

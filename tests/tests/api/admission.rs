@@ -497,13 +497,7 @@ async fn node_that_removes_itself_does_not_wait_for_the_entry() {
     let at = removed.expect("a quorum decides");
 
     // The members report no second rejection, and the node reaches no leader.
-    let is_rejected = async || node.health_check().await.to_string().contains("rejects");
-    let again = async {
-        while !is_rejected().await {
-            tokio::task::yield_now().await;
-        }
-        node.remove_node(NodeId(4)).await
-    };
+    let again = node.remove_node(NodeId(4));
     let again = with_timeout(&TokioRuntime::default(), "the second call", again).await;
     assert_eq!(again, Ok(at));
 }

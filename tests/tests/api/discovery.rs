@@ -6,12 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate_runtime::core::node::{Command, Event};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    ClusterEvent, ClusterNetworkManager, Discovery, Multicast, NodeId, SeedName, State,
+    ClusterEvent, ClusterNetworkManager, Discovery, Multicast, NodeId, Recording, SeedName, State,
+    recordings, replay_file,
 };
 use quorate_smol::SmolRuntime;
-use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, event, leader, members, with_timeout};
+use quorate_tests::cluster::{
+    CLUSTER, POLL_INTERVAL, TIMEOUT, TestCluster, event, leader, members, with_timeout,
+};
 use quorate_tokio::TokioRuntime;
 
 /// Discovery that resolves the seed `name` every second.
@@ -449,4 +453,41 @@ async fn seed_name_with_another_address_of_this_node_is_not_dialled() {
         matches!(it, ClusterEvent::SeedUnresolved { .. }).then_some(())
     })
     .await;
+}
+
+/// As seeds, many dead members would take the turns of the configured ones.
+#[tokio::test]
+async fn member_is_no_seed_while_it_is_dead() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let builder = cluster.node(1, 1).record(Recording::new(directory.path()));
+    let first: ClusterNetworkManager<TokioRuntime> = builder.build().await.expect("a node");
+    first.start().await.expect("it starts");
+    let second = cluster.started::<TokioRuntime>(2, 1).await;
+    let joined = second
+        .join_cluster(Vec::from_iter(first.local_addr()))
+        .await;
+    joined.expect("a member answered");
+    // Only the recording shows the seeds that the node has got.
+    let last_seeds = || {
+        let (files, mut last) = (recordings(directory.path()).ok()?, None);
+        let note = |_, event: &Event, _: &[_], _: &_| {
+            if let Event::Command { command, .. } = event
+                && let Command::Discovered { addresses, .. } = command
+            {
+                last = Some(addresses.clone());
+            }
+        };
+        replay_file(files.first()?, note).ok()?;
+        last
+    };
+    let has_seeds = async |seeds: Vec<SocketAddr>| {
+        while last_seeds().as_ref() != Some(&seeds) {
+            runtime.sleep(POLL_INTERVAL).await;
+        }
+    };
+    let alive = has_seeds(Vec::from_iter(second.local_addr()));
+    with_timeout(&runtime, "n2 as a seed", alive).await;
+    second.shutdown().await;
+    with_timeout(&runtime, "no seed", has_seeds(Vec::new())).await;
 }

@@ -293,7 +293,7 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
                     && !addresses.contains(&member.address)
                 {
                     warn(&format!(
-                        "{node} is a member at {}, not at {address}",
+                        "{node} is a member, and announces {} instead of {address}",
                         member.address
                     ));
                 }

@@ -50,7 +50,7 @@ pub(crate) fn start() -> io::Result<Flush> {
     })?;
     tracing_subscriber::fmt()
         .with_writer(|| Log::Stderr)
-        .with_ansi(io::stderr().is_terminal())
+        .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
         .log_internal_errors(false)
         .init();
     Ok(Flush(QUEUE.get_or_init(|| queue).clone()))
