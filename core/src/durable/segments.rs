@@ -205,7 +205,9 @@ impl Loaded {
 /// # Errors
 /// [`Corrupt`], at the first damage.
 pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
-    let (mut loaded, mut is_rebuilt) = (Loaded::default(), false);
+    let mut loaded = Loaded::default();
+    // Whether the log has its beginning, or a whole snapshot or a rebuild that replaces it.
+    let mut is_complete = segments.first().is_none_or(|it| it.first <= Lsn(1));
     for (nth, segment) in segments.iter().enumerate() {
         let is_last = nth + 1 == segments.len();
         let expected = match nth {
@@ -240,10 +242,16 @@ pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
         let last_written = rest.iter().rposition(|byte| *byte != 0);
         loaded.torn = last_written.map_or(0, |at| at + 1);
         loaded.open = Some(scan.valid_len);
-        if let Some((_, Record::Raft(raft::Record::Rebuild { .. }))) = scan.records.first() {
-            is_rebuilt |= nth == 0;
+        if let (0, Some((_, Record::Raft(first)))) = (nth, scan.records.first()) {
+            is_complete |= matches!(first, raft::Record::Rebuild { .. });
+            // A log that was restored from a backup has a snapshot as its first record.
+            is_complete &= !matches!(first, raft::Record::Snapshot(_));
         }
         for (lsn, record) in scan.records {
+            // Earlier segments are removed only when this record is durable (I1).
+            if let Record::Raft(raft::Record::LogTail { is_last: true, .. }) = record {
+                is_complete |= loaded.durable.raft.snapshot.is_some();
+            }
             loaded.durable.apply(record);
             loaded.last = lsn;
         }
@@ -251,11 +259,9 @@ pub fn load(segments: &[Segment]) -> Result<Loaded, Corrupt> {
             return Err(corrupt(scan.valid_len, loaded.last.next()));
         }
     }
-    // The records before the first segment are missing, unless a snapshot or rebuild replaces them.
-    let first = segments.first().map_or(Lsn(1), |segment| segment.first);
-    if first > Lsn(1) && !is_rebuilt && loaded.durable.raft.snapshot.is_none() {
+    if let Some(first) = segments.first().filter(|_| !is_complete) {
         return Err(Corrupt {
-            segment: first,
+            segment: first.first,
             offset: 0,
             expected: Lsn(1),
         });
@@ -528,6 +534,27 @@ mod tests {
                 assert_eq!(loaded.last.0 + 1, load(&all).unwrap().last.0);
             }
         }
+    }
+
+    #[test]
+    fn snapshot_without_its_tail_is_corruption_once_the_old_segments_are_gone() {
+        let mut all = whole();
+        let tail = Record::Raft(raft::Record::LogTail {
+            entries: Vec::new(),
+            is_last: true,
+        });
+        let mut end = Vec::new();
+        for record in [tail, append(7)] {
+            wal::encode(Lsn(1), &record, &mut end);
+        }
+        let len = all[2].bytes.len() - end.len();
+        all[2].bytes.truncate(len);
+        let torn = load(&all).expect("a crash before the tail was durable");
+        assert_eq!(
+            torn.durable.raft.snapshot.unwrap().meta().index,
+            LogIndex(6)
+        );
+        assert!(load(&all[2..]).is_err());
     }
 
     #[test]

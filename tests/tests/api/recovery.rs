@@ -277,8 +277,10 @@ async fn damage_to_a_restored_log_is_not_taken_for_a_torn_write<S: Runtime>() {
     let data = cluster.home(7).join("data");
     let segment = data.join(Segment::name(Lsn(1)));
     let mut with_hole = fs::read(&segment).expect("it is there");
+    let mut cut = with_hole.clone();
+    cut.truncate(cut.iter().rposition(|it| *it != 0).expect("records"));
     with_hole[512..1024].fill(0);
-    for bytes in [with_hole, Vec::new()] {
+    for bytes in [with_hole, cut, Vec::new()] {
         fs::write(&segment, bytes).expect("there is room");
         let refused = cluster.node::<S>(7, 1).examine().await;
         let is_corrupt = matches!(refused, Err(StartError::Disk(DiskError::Corrupt { .. })));
