@@ -289,6 +289,18 @@ fn node_that_was_isolated_uses_no_relay_a_second_after_the_heal() {
     }
 }
 
+/// The last attempt during the break would otherwise delay the next one by 4 s.
+#[test]
+fn relayed_connection_returns_as_soon_as_its_relay_does() {
+    for seed in 1..=8 {
+        notices(&format!(
+            "nodes 3\nseed {seed}\nat 3s cut n1 <-> n3\n\
+             at 15s cut n2 <-> n3 for 4200ms\n\
+             at 19200ms expect route n1 n3 relayed within 1500ms\nend at 21s"
+        ));
+    }
+}
+
 #[test]
 fn paused_relay_forwards_nothing() {
     let text = "nodes 3\nat 1s transfer leadership to n1\nat 2s cut n1 <-> n2\n\

@@ -593,6 +593,7 @@ impl Health {
         }
         let due = cx.now + self.config.latency_interval;
         self.monitor_timer.set_if_unset(due);
+        self.ask_relay_again(cx, node);
     }
 
     fn on_down(&mut self, cx: &mut Context, node: NodeId, was_direct: bool) {
@@ -697,6 +698,17 @@ impl Health {
             && let Some(relay) = self.relay_to(node, cx.cluster)
         {
             self.ask_relay(cx, node, relay);
+        }
+    }
+
+    /// A relay is connected again, so the members that it has lost meanwhile need not wait for the
+    /// end of their pauses. Their sessions might not last that long.
+    fn ask_relay_again(&mut self, cx: &mut Context, relay: NodeId) {
+        let asked = self.relays_asked.iter().filter(|(_, it)| *it == relay);
+        for node in Vec::from_iter(asked.map(|(node, _)| *node)) {
+            if self.monitor.relay(node).is_none() && cx.cluster.live_member(node).is_some() {
+                self.ask_relay(cx, node, relay);
+            }
         }
     }
 
