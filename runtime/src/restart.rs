@@ -92,7 +92,7 @@ pub(crate) async fn run<S: Runtime>(
             context.runtime.sleep(REFUSE).await;
             if answered().await.is_none() {
                 let (node, unanswered) = (context.name.node, serving.pending());
-                tracing::warn!(%node, unanswered, "no longer waits for requests before its restart");
+                tracing::warn!(%node, unanswered, "restarts without waiting for all replies");
             }
             // A node that was cut off may have applied its turn, but not yet the end of the plan.
             // A read would not do: it also succeeds while the other voters' disks stall.

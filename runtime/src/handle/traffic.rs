@@ -240,11 +240,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// the request may still be executed.
     ///
     /// # Errors
-    /// The request was certainly not executed after [`Error::Unreachable`] (no connection within
-    /// `timeout` or 5 s), [`Error::Backlog`] (no room to send it), [`Error::PeerBusy`],
-    /// [`Error::TooLarge`] (longer than a quarter of `transport.credit_bytes`). It may have been
-    /// executed after [`Error::Timeout`], [`Error::Unanswered`], and [`Error::Disconnected`], which
-    /// occurs when `target` is declared dead or removed while the request waits.
+    /// The request was certainly not executed after [`Error::Unreachable`] (the dial has failed,
+    /// or no connection within `timeout` or 5 s), [`Error::Backlog`] (no room to send it),
+    /// [`Error::PeerBusy`], [`Error::TooLarge`] (longer than a quarter of
+    /// `transport.credit_bytes`). It may have been executed after [`Error::Timeout`],
+    /// [`Error::Unanswered`], and [`Error::Disconnected`], which occurs when `target` is declared
+    /// dead or removed while the request waits.
     pub async fn request(
         &self,
         target: NodeId,
