@@ -588,7 +588,16 @@ impl LaggingPair {
         cluster: &TestCluster,
         hook: impl Fn() + Send + Sync + 'static,
     ) -> Self {
-        let (voter, disk) = (cluster.started(1, 1).await, FaultyDisk::default());
+        // The learner gets only one entry beyond those on its disk.
+        let builder = cluster.node(1, 1).configure(|config| {
+            (
+                config.raft.entries_per_append_max,
+                config.raft.appends_in_flight_max,
+            ) = (1, 1);
+        });
+        let voter: ClusterNetworkManager = builder.build().await.expect("a node");
+        voter.start().await.expect("it starts");
+        let disk = FaultyDisk::default();
         let builder = cluster
             .node(2, 1)
             .disk(Box::new(disk.clone()))
@@ -606,16 +615,11 @@ impl LaggingPair {
         }
     }
 
-    /// Stalls the learner's disk, and writes until the leader sends it no more entries.
+    /// Stalls the learner's disk. It gets no entry that is proposed after this call.
     pub(crate) async fn stall_learner(&self) {
         self.disk.is_stuck.store(true, Ordering::SeqCst);
-        loop {
-            let barrier = self.voter.propose(Command::Barrier).await;
-            let applied = self.learner.status().await.expect("it runs").applied;
-            if barrier.expect("a quorum").index.0 >= applied.0 + 100 {
-                return;
-            }
-        }
+        let last = self.voter.propose(Command::Barrier).await;
+        last.expect("it is the only voter");
     }
 
     pub(crate) fn resume_learner(&self) {
