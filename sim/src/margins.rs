@@ -6,7 +6,7 @@
 
 use crate::checkers::Checkers;
 use crate::expect::{Claim, Compare, Count, Expectation, When};
-use crate::plan::{Fault, Hostile, NodeCommand, Plan, ScheduledFault, Setting, Who};
+use crate::plan::{Fault, Hostile, NodeCommand, Plan, Setting, Who};
 use crate::span::Span;
 
 /// When the first reader begins.
@@ -113,11 +113,10 @@ fn hostile_voter(plan: &Plan) -> Option<String> {
         let Fault::Hostile(who, kind) = it.fault else {
             return false;
         };
-        let is_promoted = |it: &ScheduledFault| {
+        let is_promoted = plan.faults.iter().any(|it| {
             matches!(it.fault, Fault::Ask(_, NodeCommand::AddVoter(node)) if who == Who::Node(node))
-        };
-        let may_vote = matches!(who, Who::Role(_)) || has_target || plan.faults.iter().any(is_promoted);
-        may_vote && kind != Hostile::Client
+        });
+        (matches!(who, Who::Role(_)) || has_target || is_promoted) && kind != Hostile::Client
     })?;
     Some(format!(
         "`{fault}` may hit a voter, and Raft does not tolerate Byzantine voters"

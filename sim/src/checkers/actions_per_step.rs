@@ -11,8 +11,8 @@ use quorate_core::wire::Message;
 use super::Verdict;
 
 /// Actions of one step in a cluster of this many nodes. The largest legal bursts are a leader's
-/// appends to all followers, the answers to all forwarded proposals, and the messages that waited for
-/// one sync.
+/// appends to all followers, the answers to all forwarded proposals, and the messages that waited
+/// for one sync.
 #[must_use]
 pub fn actions_max(nodes: usize) -> usize {
     1_000 + 4 * nodes

@@ -619,7 +619,7 @@ impl LaggingPair {
     pub(crate) async fn stall_learner(&self) {
         self.disk.is_stuck.store(true, Ordering::SeqCst);
         let last = self.voter.propose(Command::Barrier).await;
-        last.expect("it is the only voter");
+        assert!(last.is_ok(), "it is the only voter");
     }
 
     pub(crate) fn resume_learner(&self) {
