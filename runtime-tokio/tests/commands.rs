@@ -462,10 +462,20 @@ async fn dead_member_does_not_get_the_numbers_of_the_node_at_its_address() {
     let certs = quorate(cluster.directory.path(), "certs add n4 --out .").await;
     certs.expect("room");
     let home = cluster.directory.path().join("n4");
-    let builder = ClusterNetworkManager::builder(address(&cluster.nodes[2])).home(home);
+    let listen = address(&cluster.nodes[2]);
+    let builder = ClusterNetworkManager::builder(listen).home(home);
     let fourth: ClusterNetworkManager = builder.build().await.expect("a node");
-    // n4 binds the port at once, before another test gets it.
-    let start = async { fourth.start().await.expect("it starts") };
+    // n4 binds the port as soon as it is free, before another test gets it. A process that another
+    // test has just forked holds the old listener until it executes its program.
+    let start = async {
+        let free = async {
+            while std::net::TcpStream::connect(listen).is_ok() {
+                tokio::task::yield_now().await;
+            }
+        };
+        with_timeout(&TokioRuntime::default(), "the port", free).await;
+        fourth.start().await.expect("it starts");
+    };
     cluster.stop_third(start).await;
     for command in ["transactions", "sessions"] {
         let text = cluster.ask(command, "").await.expect("n1 answers");
