@@ -252,7 +252,7 @@ impl<S: Runtime> Client<S> {
             if stays || answered != Answered::TryAnother {
                 return answered.into_result(target, timeout);
             }
-            // After a full circle it stays where it began: the other nodes may be removed.
+            // If all nodes redirect it, it stays with the first: the others may be removed.
             let has_asked_all =
                 asked.first() == Some(&target) || asked.len() >= self.address_count();
             asked.push(target);

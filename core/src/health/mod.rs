@@ -701,8 +701,8 @@ impl Health {
         }
     }
 
-    /// A relay is connected again, so the members that it has lost meanwhile need not wait for the
-    /// end of their pauses. Their sessions might not last that long.
+    /// A relay has reconnected. Asks it again for the members that still have no route: their
+    /// transport sessions could end before the next regular attempt.
     fn ask_relay_again(&mut self, cx: &mut Context, relay: NodeId) {
         let asked = self.relays_asked.iter().filter(|(_, it)| *it == relay);
         for node in Vec::from_iter(asked.map(|(node, _)| *node)) {

@@ -143,7 +143,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         }
         // The leader may close the connection before it sends the answer or the commit index.
         let rejected = async {
-            // The view, because the event may have come before this call, and is not repeated.
+            // `JoinRejected` is published only once, perhaps before this call, so poll the view.
             loop {
                 if let Some(at) = self.view().await?.removed_at() {
                     return Ok(at);

@@ -19,7 +19,7 @@ pub struct Checker {
     pub core: LivenessCore,
     /// When each node first acknowledged one, in nanoseconds after the heal.
     acknowledged_after: BTreeMap<NodeId, u64>,
-    /// When any node last did.
+    /// When any node last acknowledged one, in nanoseconds after the heal.
     last: Option<u64>,
     /// Extra time for the longer timers of this run.
     pub(super) extra_ns: u64,

@@ -160,8 +160,8 @@ impl Simulation {
     }
 
     /// The running hosts among these, which must make progress if they form a quorum. A node
-    /// with a new log counts only if it never lost a disk, and if it owes its vote: all initial
-    /// voters are there to bootstrap the cluster, or a leader has promoted it too early.
+    /// with a new log counts only if it never lost a disk, and if it is expected to vote: all
+    /// initial voters run and can bootstrap the cluster, or a leader has promoted it too early.
     pub(super) fn core_of(&self, hosts: impl Iterator<Item = usize>) -> LivenessCore {
         let hosts = hosts.map(|host| &self.hosts[host]);
         let running = Vec::from_iter(hosts.filter_map(|host| Some((host, host.view()?.raft()))));
@@ -170,12 +170,12 @@ impl Simulation {
         let (rebuilding, ready): (Vec<_>, Vec<_>) = running
             .into_iter()
             .partition(|(_, raft)| raft.is_rebuilding());
-        let owe_a_vote = rebuilding.iter().filter(|(host, _)| {
+        let new_voters = rebuilding.iter().filter(|(host, _)| {
             let votes = ready.iter().any(|(_, it)| it.voters().contains(host.id));
             let is_promoted = votes && host.id.0 > self.plan.voters && !host.disk.was_replaced();
             is_promoted || is_initial(host) && initial as u64 == self.plan.voters
         });
-        let nodes = ready.iter().chain(owe_a_vote).map(|(host, _)| host.id);
+        let nodes = ready.iter().chain(new_voters).map(|(host, _)| host.id);
         let without_roles = &self.witnesses() | &self.checkers.drained;
         let mut core = LivenessCore::of(nodes.collect()).with_witnesses(without_roles);
         for (host, raft) in &ready {

@@ -969,71 +969,20 @@ async fn new_node_gets_a_large_state_although_its_sender_dies() {
     assert_eq!(applied, Ok(count + 1), "{new:?}");
 }
 
-/// A large state whose transfer reports that it has begun, and waits until `gate` is closed.
-#[derive(Clone)]
-struct SlowTransfer {
-    begun: async_channel::Sender<()>,
-    gate: async_channel::Receiver<()>,
-}
-
-impl Read for SlowTransfer {
-    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
-        let _closed = futures_lite::future::block_on(self.gate.recv());
-        Ok(0)
-    }
-}
-
-impl StateMachine for SlowTransfer {
-    type Command = ();
-    type Reply = ();
-
-    fn apply(&mut self, _: Entry<()>) {}
-}
-
-impl StateOnDisk for SlowTransfer {
-    fn applied(&self) -> io::Result<LogIndex> {
-        Ok(LogIndex(0))
-    }
-
-    fn commit(&mut self, _: LogIndex) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn size(&self) -> io::Result<u64> {
-        Ok(LARGE_LEN)
-    }
-
-    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
-        self.begun.try_send(()).expect("it is unbounded");
-        Ok(Box::new(self.clone()))
-    }
-
-    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_of_a_large_state_outlasts_a_break_of_its_connection() {
     type Link = BrokenLink<TokioRuntime>;
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
-    let ((begun, transfers), (open, gate)) =
-        (async_channel::unbounded(), async_channel::bounded(1));
+    let (open, gate) = async_channel::bounded(1);
     let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
     let through_proxy = listener.local_addr().expect("it listens");
     let start = async |number| {
         let builder = cluster.node::<Link>(number, 1).configure(move |config| {
             config.raft.snapshot_bytes = 1024;
             // The nodes and their session outlast the break.
-            (
-                config.membership.suspicion_permille,
-                config.membership.lifeguard.health_max,
-            ) = (100_000, 0);
+            config.membership.suspicion_permille = 100_000;
+            config.membership.lifeguard.health_max = 0;
             config.transport.attempts = 15;
             if number == 1 {
                 config.address = through_proxy;
@@ -1041,12 +990,14 @@ async fn transfer_of_a_large_state_outlasts_a_break_of_its_connection() {
         });
         let manager = builder.build().await.expect("a node");
         manager.start().await.expect("it starts");
-        let (begun, gate) = (begun.clone(), gate.clone());
-        let state = manager.replicated_on_disk("large", SlowTransfer { begun, gate });
-        let state = state.await.expect("it runs");
-        (manager, state)
+        let (begun, reports) = async_channel::unbounded();
+        let mut state = KeptApart::new(0, begun, gate.clone());
+        state.gates_snapshot = true;
+        let state = manager.replicated_on_disk("large", state).await;
+        (manager, state.expect("it runs"), reports)
     };
-    let ((voter, state), (learner, copy)) = (start(1).await, start(2).await);
+    let (voter, state, transfers) = start(1).await;
+    let (learner, copy, _restores) = start(2).await;
     let proxy = Proxy::at(listener, voter.local_addr().expect("it listens"));
     let _only_the_learner_dials = Link::cut(learner.local_addr().expect("it listens"));
     while voter.get_all_metrics().node.raft.snapshots_taken < 3 {
@@ -1080,6 +1031,28 @@ struct KeptApart {
     count: u64,
     begun: async_channel::Sender<()>,
     gate: async_channel::Receiver<()>,
+    /// Its `snapshot` reports and waits, too.
+    gates_snapshot: bool,
+}
+
+impl KeptApart {
+    fn new(
+        count: u64,
+        begun: async_channel::Sender<()>,
+        gate: async_channel::Receiver<()>,
+    ) -> Self {
+        KeptApart {
+            count,
+            begun,
+            gate,
+            gates_snapshot: false,
+        }
+    }
+
+    fn wait_at_gate(&self) {
+        self.begun.try_send(()).expect("it is unbounded");
+        let _closed = futures_lite::future::block_on(self.gate.recv());
+    }
 }
 
 impl StateMachine for KeptApart {
@@ -1110,12 +1083,14 @@ impl StateOnDisk for KeptApart {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        if self.gates_snapshot {
+            self.wait_at_gate();
+        }
         Ok(Box::new(io::Cursor::new(self.count.to_le_bytes())))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> io::Result<()> {
-        self.begun.try_send(()).expect("it is unbounded");
-        let _closed = futures_lite::future::block_on(self.gate.recv());
+        self.wait_at_gate();
         let mut count = [0; 8];
         snapshot.read_exact(&mut count)?;
         self.count = u64::from_le_bytes(count);
@@ -1153,11 +1128,7 @@ impl StateNode {
         }
         let ((begun, has_fetched), (open, gate)) =
             (async_channel::unbounded(), async_channel::bounded(1));
-        let state = KeptApart {
-            count: 0,
-            begun,
-            gate,
-        };
+        let state = KeptApart::new(0, begun, gate);
         let state = manager.replicated_on_disk("large", state).await;
         let state = state.expect("it runs");
         state.answer(|state, (): ()| {
@@ -1902,7 +1873,7 @@ async fn open_large(node: &TokioNode) -> Replicated<TokioRuntime, KeptApart> {
     let (begun, has_begun) = async_channel::unbounded();
     tokio::spawn(async move { while has_begun.recv().await.is_ok() {} });
     let (count, gate) = (0, async_channel::bounded(1).1);
-    let state = node.replicated_on_disk("large", KeptApart { count, begun, gate });
+    let state = node.replicated_on_disk("large", KeptApart::new(count, begun, gate));
     state.await.expect("it runs").within(TIMEOUT)
 }
 
@@ -2744,11 +2715,7 @@ fn questions_to_a_state_on_disk_leave_a_blocking_thread_for_the_log() {
         leader(&node).await;
         let ((begun, has_begun), (open, gate)) =
             (async_channel::unbounded(), async_channel::bounded(1));
-        let state = KeptApart {
-            count: 0,
-            begun,
-            gate,
-        };
+        let state = KeptApart::new(0, begun, gate);
         let state = node.replicated_on_disk("c", state).await.expect("it runs");
         state.answer(|state, (): ()| {
             state.begun.try_send(()).expect("it is unbounded");

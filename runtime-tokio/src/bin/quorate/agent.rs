@@ -141,7 +141,7 @@ pub(crate) fn check(home: &Path) -> Result<()> {
         let settings = Settings::read(home)?;
         settings.check(home)?;
         settings.check_programs()?;
-        // The agent starts in spite of this, and gives the role up each time.
+        // Only checked here: an agent that cannot execute `acquired` starts, and releases the role.
         for (role, hooks) in &settings.roles {
             if let Some(program) = hooks.acquired.first() {
                 check_program(program).map_err(|why| {
