@@ -25,6 +25,7 @@ use crate::control::{Command, Envelope, State};
 use crate::id::{ClientId, Generation, LogIndex, Lsn, NodeId, RequestId, Term};
 use crate::payload::Payload;
 use crate::raft::{self, Entry, RECORD_BYTES, Recovered, Snapshot};
+use crate::replicated::{kept_apart, saved_index};
 use crate::voters::Voters;
 use crate::wire::codec;
 
@@ -56,13 +57,39 @@ pub fn recover(loaded: &Loaded, node: NodeId, generation: Generation) -> Vec<Wri
         data: encode(generation, RequestId(2), Command::AdmitNode { node }),
         voters: None,
     };
-    let entries = [first, admission].into();
+    let (last, entries) = (admission.index, [first, admission].into());
     let (mut writer, lsn) = (Writer::after(loaded), loaded.last.next());
     let hard_state = raft::Record::HardState { term, vote: None };
     writer.push(lsn, &Record::Raft(hard_state));
     let append = raft::Record::Append { entries };
-    writer.push(lsn.next(), &Record::Raft(append));
+    let records = [append].into_iter().chain(padding(log, term, last));
+    for (lsn, record) in (lsn.next().0..).map(Lsn).zip(records) {
+        writer.push(lsn, &Record::Raft(record));
+    }
     writer.take()
+}
+
+/// Empty entries from after `last` to the last entry that a replicated state in the snapshot holds.
+/// A state on disk can be newer than the snapshot that contains it. It would skip the commands of
+/// the new generation under those indexes.
+fn padding(log: &Recovered, term: Term, last: LogIndex) -> impl Iterator<Item = raft::Record> {
+    const ENTRIES_PER_RECORD: usize = 32_768;
+    let contents = log.snapshot.as_ref().and_then(|it| super::read(it).ok());
+    let states = contents.iter().flat_map(|it| it.machines.values());
+    let index_of =
+        |saved| kept_apart(saved).map_or_else(|| saved_index(saved), |it| Some(it.index));
+    let newest = states.filter_map(|saved| index_of(saved)).max();
+    let end = newest.unwrap_or(last).0;
+    let empty = move |index| Entry {
+        term,
+        index: LogIndex(index),
+        data: Payload::default(),
+        voters: None,
+    };
+    let starts = (last.next().0..=end).step_by(ENTRIES_PER_RECORD);
+    starts.map(move |start| raft::Record::Append {
+        entries: (start..=end).take(ENTRIES_PER_RECORD).map(empty).collect(),
+    })
 }
 
 /// The log of a node that is the only voter of another generation, which begins with a backup.
@@ -104,4 +131,53 @@ fn encode(generation: Generation, request: RequestId, command: Command) -> Paylo
         command,
     };
     Payload::from(codec::to_vec(&envelope))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::{MachineCommand, MachineOperation};
+    use crate::durable::{segments, snapshot_encoding};
+    use crate::id::MachineName;
+    use crate::replicated::keep_apart;
+
+    /// A snapshot of entry 1 with one replicated state.
+    fn snapshot_with(saved: Vec<u8>) -> Snapshot {
+        let (name, mut state) = (MachineName::new("c").unwrap(), State::default());
+        let envelope = Envelope {
+            client: ClientId(1),
+            request: RequestId(1),
+            command: Command::Machine(MachineCommand {
+                machine: name.clone(),
+                guard: None,
+                operation: MachineOperation::Apply(Payload::default()),
+            }),
+        };
+        state.apply(LogIndex(1), &envelope);
+        let control = snapshot_encoding::encode(&state);
+        let bytes = snapshot_encoding::join(&control, &[(name, saved)].into());
+        Snapshot::new(LogIndex(1), Term(1), [NodeId(1)].into(), bytes)
+    }
+
+    #[test]
+    fn new_commands_follow_a_state_that_is_ahead_of_the_log() {
+        let saved = |index| codec::to_vec(&LogIndex(index));
+        // The restore adds entry 2, and the recovery adds 3 and 4.
+        for (saved, last) in [
+            (saved(1), 4),
+            (saved(9), 9),
+            (keep_apart(&saved(9), 1 << 30), 9),
+            (saved(100_000), 100_000),
+        ] {
+            let mut files = Vec::new();
+            for write in restore(&snapshot_with(saved), 1, NodeId(1), Generation(1)) {
+                write.perform(&mut files);
+            }
+            for write in recover(&segments::load(&files).unwrap(), NodeId(1), Generation(2)) {
+                write.perform(&mut files);
+            }
+            let log = segments::load(&files).unwrap().durable.raft;
+            assert_eq!(log.last(), (log.term, LogIndex(last)));
+        }
+    }
 }
