@@ -316,7 +316,14 @@ fn overlay(
     let discovery = discovery.unwrap_or_default();
     // Only validated here: `Identity::load` reads this table.
     section::<IdentityTable>(&mut stated, "identity").map_err(malformed)?;
-    let http = section(&mut stated, "http").map_err(malformed)?;
+    let http = section::<HttpConfig>(&mut stated, "http").map_err(malformed)?;
+    let http = http.unwrap_or_default();
+    if let Some(listen) = http.listen.filter(|it| it.port() != 0)
+        && http.agent_listen == Some(listen)
+    {
+        let what = format!("http.listen and http.agent_listen are both {listen}: use two ports");
+        return Err(malformed(what));
+    }
     if i64::try_from(name.node.0).is_err() {
         let what = format!(
             "TOML has no integer for the id of {}: use one below 2^63",
@@ -356,7 +363,7 @@ fn overlay(
         sets_address,
         recording,
         discovery,
-        http: http.unwrap_or_default(),
+        http,
     })
 }
 
@@ -661,6 +668,10 @@ mod tests {
             (
                 "[membership]\nprobe_interval = 5",
                 "membership.probe_interval",
+            ),
+            (
+                "[http]\nlisten = \"127.0.0.1:7080\"\nagent_listen = \"127.0.0.1:7080\"",
+                "http.agent_listen are both 127.0.0.1:7080",
             ),
             ("votres = [1]", "`votres`; did you mean `voters`?"),
             (
