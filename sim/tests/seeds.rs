@@ -301,6 +301,17 @@ fn relayed_connection_returns_as_soon_as_its_relay_does() {
     }
 }
 
+/// Both ends redial the old relay. If that led to two more dials through it, all three would close.
+#[test]
+fn relay_that_reconnects_does_not_disturb_its_replacement() {
+    for seed in 1..=16 {
+        notices(&format!(
+            "nodes 4\nseed {seed}\nat 3s cut n1 <-> n3; n4 <-> n3\nat 10s heal n4 <-> n3\n\
+             at 16s reset n1 <-> n2\nat 16300ms expect route n1 n3 relayed\nend at 17s"
+        ));
+    }
+}
+
 #[test]
 fn paused_relay_forwards_nothing() {
     let text = "nodes 3\nat 1s transfer leadership to n1\nat 2s cut n1 <-> n2\n\

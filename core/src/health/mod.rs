@@ -276,6 +276,8 @@ pub struct Health {
     relay_pauses: Timers<NodeId>,
     /// When the next of the [`EARLY_RELAYS`] is asked for a member.
     early_relays: Timers<NodeId>,
+    /// When to dial a member again because one of its relays has reconnected.
+    relay_retries: Timers<NodeId>,
     /// Which relays were asked for members that are not reached directly.
     relays_asked: BTreeSet<(NodeId, NodeId)>,
     routes: DetourSelector,
@@ -314,6 +316,7 @@ impl Health {
             is_mesh: true,
             relay_pauses: Timers::default(),
             early_relays: Timers::default(),
+            relay_retries: Timers::default(),
             relays_asked: BTreeSet::new(),
             routes: DetourSelector::default(),
             missing: Timers::default(),
@@ -390,6 +393,7 @@ impl Health {
             self.missing.deadline(Wake::Reachability),
             self.lost.deadline(Wake::Reachability),
             self.early_relays.deadline(Wake::Reachability),
+            self.relay_retries.deadline(Wake::Reachability),
             self.dial_timer.deadline(Wake::Reachability),
             self.monitor_timer.deadline(Wake::Reachability),
             self.graph_timer.deadline(Wake::Reachability),
@@ -593,7 +597,7 @@ impl Health {
         }
         let due = cx.now + self.config.latency_interval;
         self.monitor_timer.set_if_unset(due);
-        self.ask_relay_again(cx, node);
+        self.ask_relay_again(cx.now, node);
     }
 
     fn on_down(&mut self, cx: &mut Context, node: NodeId, was_direct: bool) {
@@ -615,12 +619,7 @@ impl Health {
         } else {
             // The relay may be gone: another one forwards at once. But the other end may also close
             // each new connection, because it keeps a half-open one.
-            if let Some(until) = self.relay_pauses.moment(&node) {
-                let pause = self.config.unreachable_after;
-                let passed = pause.saturating_sub(until.since(cx.now));
-                let left = RELAY_PAUSE_MIN.saturating_sub(passed);
-                self.relay_pauses.set(node, cx.now + left);
-            }
+            self.shorten_relay_pause(cx.now, node);
             self.try_relay(cx, node);
         }
     }
@@ -650,6 +649,7 @@ impl Health {
     fn stop_missing(&mut self, node: NodeId) {
         self.missing.stop(&node);
         self.early_relays.stop(&node);
+        self.relay_retries.stop(&node);
         self.untried.remove(&node);
         self.is_graph_changed |= self.unreachable.remove(&node);
     }
@@ -701,13 +701,27 @@ impl Health {
         }
     }
 
+    /// Ends the pause [`RELAY_PAUSE_MIN`] after the last dial of `node`, and returns that time.
+    fn shorten_relay_pause(&mut self, now: Time, node: NodeId) -> Time {
+        let Some(until) = self.relay_pauses.moment(&node) else {
+            return now;
+        };
+        let passed = (self.config.unreachable_after).saturating_sub(until.since(now));
+        let end = now + RELAY_PAUSE_MIN.saturating_sub(passed);
+        self.relay_pauses.set(node, end);
+        end
+    }
+
     /// A relay has reconnected. Asks it again for the members that still have no route: their
-    /// transport sessions could end before the next regular attempt.
-    fn ask_relay_again(&mut self, cx: &mut Context, relay: NodeId) {
+    /// transport sessions could end before the next regular attempt. A dial that is under way gets
+    /// time to finish, because the two ends of three concurrent dials keep different connections.
+    fn ask_relay_again(&mut self, now: Time, relay: NodeId) {
         let asked = self.relays_asked.iter().filter(|(_, it)| *it == relay);
         for node in Vec::from_iter(asked.map(|(node, _)| *node)) {
-            if self.monitor.relay(node).is_none() && cx.cluster.live_member(node).is_some() {
-                self.ask_relay(cx, node, relay);
+            if self.monitor.relay(node).is_none() {
+                self.relays_asked.remove(&(node, relay));
+                let due = self.shorten_relay_pause(now, node);
+                self.relay_retries.set(node, due);
             }
         }
     }
@@ -806,6 +820,11 @@ impl Health {
         }
         while let Some(node) = self.early_relays.fire(cx.now) {
             self.on_early_relay_timer(cx, node);
+        }
+        while let Some(node) = self.relay_retries.fire(cx.now) {
+            if cx.cluster.live_member(node).is_some() {
+                self.try_relay(cx, node);
+            }
         }
         self.publish_list(cx);
         self.dial_again(cx);
