@@ -9,9 +9,12 @@
 //! If you copy this file, bundle SQLite (`rusqlite` with the features `backup`, `bundled` and
 //! `hooks`). An older version may let `DEFAULT (random())` pass, and the copies then differ.
 //!
-//! Two things are not checked. Every node runs each statement to its end, however long that takes.
-//! And after a row with the rowid 9223372036854775807, SQLite numbers rows at random, so the
-//! copies differ.
+//! Three things are not checked:
+//! * Every node runs each statement to its end, however long that takes.
+//! * After a row with the rowid 9223372036854775807, SQLite numbers rows at random, so the copies
+//!   differ.
+//! * A new column named `true` or `false` corrupts an index that uses that word, and a later change
+//!   of the table halts every node.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -25,7 +28,9 @@ use quorate_tokio::sql::SQLITE_VOLATILE;
 use quorate_tokio::{ClusterNetworkManager, Entry, StateMachine, StateOnDisk};
 use rusqlite::Connection;
 use rusqlite::backup::Backup;
-use rusqlite::config::DbConfig::{SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_ENABLE_FKEY};
+use rusqlite::config::DbConfig::{
+    SQLITE_DBCONFIG_DEFENSIVE, SQLITE_DBCONFIG_DQS_DDL, SQLITE_DBCONFIG_ENABLE_FKEY,
+};
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{ErrorCode, Statement};
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
@@ -71,6 +76,8 @@ impl Sqlite {
         let database = Connection::open(file)?;
         // Otherwise a statement can corrupt SQLite's own tables, which would halt every node.
         database.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, true)?;
+        // So can an index on "name" that indexes a string until a column of that name is added.
+        database.set_db_config(SQLITE_DBCONFIG_DQS_DDL, false)?;
         // Not every commit waits for the disk: the log replays the commits that a power failure
         // loses.
         database.execute_batch(
@@ -205,6 +212,8 @@ fn is_the_same_everywhere(action: AuthAction<'_>) -> bool {
         AuthAction::CreateVtable { .. } => false,
         // It may never end, and would run again after each restart.
         AuthAction::Recursive => false,
+        // A node reads changed statistics only when it restarts, and then scans in another order.
+        AuthAction::Analyze { .. } => false,
         _ => true,
     };
     is_equal && is_within(action)

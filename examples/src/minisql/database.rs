@@ -500,18 +500,22 @@ type Column = (String, Option<String>);
 pub(crate) type Description = (Vec<Option<String>>, Vec<Column>);
 
 /// The declared type of each parameter's column: the last column named before it, or the one that
-/// it is inserted into.
+/// it is inserted into. A parameter after `LIMIT`, a count or a length is an integer.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has hundreds")]
 fn parameter_types(sql: &str, columns: &[Column], count: usize) -> Vec<Option<String>> {
-    let limit = (String::new(), Some("INT".to_owned()));
+    const COUNTING: [&str; 4] = ["count", "length", "octet_length", "instr"];
+    let integer = (String::new(), Some("INT".to_owned()));
     let (mut named, mut types) = (Vec::new(), vec![None; count]);
     // The table may have the same name as a column.
     let rest = sql.strip_prefix("INSERT INTO ").unwrap_or_default();
     let sql = rest.split_once(' ').map_or(sql, |(_, rest)| rest);
     // Where the parser is in the rows of VALUES.
-    let (mut inserted, mut depth) = (None, 0);
+    let mut inserted = None;
+    // For each open parenthesis, whether it belongs to a function that counts.
+    let (mut open, mut counts) = (Vec::new(), false);
     let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize();
     for token in tokens.unwrap_or_default() {
+        let follows_counting = std::mem::take(&mut counts);
         match token {
             Token::Word(it) if it.keyword == Keyword::VALUES => {
                 inserted = Some(0);
@@ -521,16 +525,17 @@ fn parameter_types(sql: &str, columns: &[Column], count: usize) -> Vec<Option<St
             }
             Token::Word(it) if it.keyword == Keyword::ON => inserted = None,
             Token::Word(it) if matches!(it.keyword, Keyword::LIMIT | Keyword::OFFSET) => {
-                named.push(&limit);
+                named.push(&integer);
             }
             Token::Word(it) => {
                 let is_named = |column: &&Column| column.0.eq_ignore_ascii_case(&it.value);
                 named.extend(columns.iter().find(is_named));
+                counts = COUNTING.contains(&it.value.to_lowercase().as_str());
             }
-            Token::LParen => depth += 1,
-            Token::RParen => depth -= 1,
-            Token::Comma if depth == 0 => inserted = inserted.map(|_| 0),
-            Token::Comma if depth == 1 => inserted = inserted.map(|at| at + 1),
+            Token::LParen => open.push(follows_counting),
+            Token::RParen => named.extend(open.pop().unwrap_or(false).then_some(&integer)),
+            Token::Comma if open.is_empty() => inserted = inserted.map(|_| 0),
+            Token::Comma if open.len() == 1 => inserted = inserted.map(|at| at + 1),
             Token::Placeholder(number) => {
                 let column = inserted.map_or(named.last(), |at: usize| named.get(at));
                 let number = number.trim_start_matches('$').parse::<usize>().ok();
@@ -578,4 +583,24 @@ fn of_call(error: Error) -> SqlError {
 /// An unpredictable number.
 fn random() -> u64 {
     RandomState::new().hash_one(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameter_beside_a_count_or_a_length_is_a_number() {
+        let columns = [("name".to_owned(), Some("TEXT".to_owned()))];
+        for (condition, expected) in [
+            ("name = $1", "TEXT"),
+            ("lower(name) = $1", "TEXT"),
+            ("length(lower(name)) < $1", "INT"),
+            ("length(name) > 1 AND name = $1", "TEXT"),
+            ("true GROUP BY name HAVING COUNT(*) >= $1", "INT"),
+        ] {
+            let types = parameter_types(&format!("SELECT 1 FROM t WHERE {condition}"), &columns, 1);
+            assert_eq!(types, [Some(expected.to_owned())], "{condition}");
+        }
+    }
 }

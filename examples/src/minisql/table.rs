@@ -346,8 +346,13 @@ pub(crate) fn restricted(mut database: Connection) -> Result<Connection, SqlErro
 }
 
 /// Refuses the tables in which SQLite describes the file, such as `pragma_database_list()`: they
-/// differ from copy to copy.
+/// differ from copy to copy. Also refuses `fts3_tokenizer`, which returns and accepts pointers.
 fn authorize(context: AuthContext<'_>) -> Authorization {
+    if let AuthAction::Function { function_name } = context.action
+        && function_name.eq_ignore_ascii_case("fts3_tokenizer")
+    {
+        return Authorization::Deny;
+    }
     if let AuthAction::Read { table_name, .. } | AuthAction::CreateTable { table_name } =
         context.action
     {
@@ -466,7 +471,11 @@ mod tests {
             table.look(&[Statement { sql, parameters }], Instant::now() + RUN_MAX)
         };
         look("value FROM json_each('[1]')").unwrap();
-        for from in ["file FROM PRAGMA_database_list()", "unused FROM dbstat()"] {
+        for from in [
+            "file FROM PRAGMA_database_list()",
+            "unused FROM dbstat()",
+            "FTS3_tokenizer('simple')",
+        ] {
             assert!(!look(from).unwrap_err().is_transient(), "{from}");
         }
     }

@@ -148,6 +148,8 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
             false,
         ),
         ("CREATE TABLE pragma_page_count (a)", true),
+        ("CREATE INDEX no_such_column ON u (\"b\")", false),
+        ("ANALYZE", false),
         ("ALTER TABLE v RENAME TO w", true),
         ("DROP TABLE w", true),
     ];
