@@ -35,7 +35,7 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// A standby that receives nothing for this long, though there is a primary, has diverged.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a standby checks its files of settings.
-const SETTINGS_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const SETTINGS_INTERVAL: Duration = Duration::from_secs(2);
 /// For how long queries may keep a standby from following a new primary.
 const RECOVERY_CONFLICT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a distant machine may take to refuse a connection.
@@ -413,16 +413,9 @@ impl Node {
 
     /// Returns the error that makes PostgreSQL ignore reloads, and publishes that there is one.
     async fn check_settings(&self) -> Result<Option<String>, Failure> {
-        let error = self.server.settings_error().await?;
         let had_error = self.status.borrow().ignores_reloads;
-        match (&error, had_error) {
-            (Some(error), false) => {
-                log!("this standby cannot be promoted until this is corrected: {error}")
-            }
-            // It may have missed a new primary.
-            (None, true) => drop(self.server.ask("SELECT pg_reload_conf();").await?),
-            (Some(_), true) | (None, false) => {}
-        }
+        let consequence = "this standby cannot be promoted";
+        let error = self.server.check_settings(had_error, consequence).await?;
         self.change(|it| it.ignores_reloads = error.is_some());
         Ok(error)
     }

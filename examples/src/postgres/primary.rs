@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::Failure;
 use crate::config::Synchronous;
 use crate::decisions::{Decision, Decisions, Order};
-use crate::node::{DataState, Node, State, Status};
+use crate::node::{DataState, Node, SETTINGS_INTERVAL, State, Status};
 use crate::server::POLL_INTERVAL;
 use crate::watchdog;
 
@@ -73,6 +73,8 @@ struct Waiting {
     last_seen: BTreeMap<NodeId, Instant>,
     /// When PostgreSQL was promoted, or last started.
     started: Instant,
+    /// When the settings were last checked, and whether they had an error then.
+    checked: (Instant, bool),
 }
 
 /// Whether a holder of the role may be the primary.
@@ -260,6 +262,7 @@ impl Node {
             catch_up_to: None,
             last_seen: BTreeMap::new(),
             started: Instant::now(),
+            checked: (Instant::now(), false),
         };
         tokio::select! {
             end = self.supervise(held, waiting) => end,
@@ -706,6 +709,7 @@ impl Node {
             catch_up_to,
             last_seen,
             started,
+            checked,
         } = waiting;
         // It holds only while each tick finds that commits wait for standbys.
         let earlier = catch_up_to.take();
@@ -718,7 +722,13 @@ impl Node {
             self.decide(epoch, checkpoint).await?;
         }
         if self.config.synchronous == Synchronous::Off {
-            return Ok(());
+            // A late question of an earlier holder may have made commits wait.
+            return self.wait_for(synchronous).await;
+        }
+        if checked.0.elapsed() > SETTINGS_INTERVAL {
+            let consequence = "this primary cannot change its standbys";
+            let error = self.server.check_settings(checked.1, consequence).await?;
+            *checked = (Instant::now(), error.is_some());
         }
         let is_certain = in_force.as_ref().is_none_or(JoinHandle::is_finished);
         let has_names = synchronous.is_empty() || self.server.has_names().await?;
@@ -770,7 +780,8 @@ impl Node {
             let position = earlier.unwrap_or(self.server.inspect().await?.position);
             sleep(POLL_INTERVAL).await;
             let there = self.server.standbys_at(position).await?;
-            if synchronous.iter().any(|it| there.contains(&it.to_string())) {
+            let names = BTreeSet::from_iter(synchronous.iter().map(NodeId::to_string));
+            if !names.is_disjoint(&there) && self.server.counted().await?.is_subset(&names) {
                 self.log(epoch, logged, synchronous).await;
             } else {
                 *catch_up_to = Some(position);

@@ -439,7 +439,9 @@ impl Server {
         let configured = self.config.hba.join("\n");
         let own = read_settings(&self.file(HBA))?;
         let rules = format!("local all all peer\n{nodes}\n{configured}\n{own}");
-        fs::write(self.home.join(HBA), rules)?;
+        // Rules may hold passwords. Only the owner can read a new file.
+        remove(&self.home.join(HBA))?;
+        write_settings(&self.home.join(HBA), &rules)?;
         let include = format!("include_if_exists = '{SETTINGS}'");
         let file = self.file("postgresql.conf");
         if !file.exists() {
@@ -659,7 +661,7 @@ impl Server {
             fs::rename(data, old)?;
         }
         fs::rename(new, data)?;
-        remove(&self.partial())
+        Ok(remove(&self.partial())?)
     }
 
     /// Turns the data of a former primary into that of a standby of another server. After a failure
@@ -866,7 +868,7 @@ impl Server {
             sleep(POLL_INTERVAL).await;
         }
         // PostgreSQL removes only `standby.signal` if it has found both.
-        remove(&self.file(RECOVERY_SIGNAL))
+        Ok(remove(&self.file(RECOVERY_SIGNAL))?)
     }
 
     /// Ends all client sessions while one of them blocks WAL replay, which it otherwise may for
@@ -922,17 +924,30 @@ impl Server {
 
     /// Returns the error in a file of settings that makes PostgreSQL ignore every reload, and so
     /// [`Server::set`]. After other errors, such as a bad value, it applies the remaining lines.
-    pub(crate) async fn settings_error(&self) -> Result<Option<String>, Failure> {
+    /// Logs a new error with its `consequence`, and repeats the reload once it is corrected.
+    pub(crate) async fn check_settings(
+        &self,
+        had_error: bool,
+        consequence: &str,
+    ) -> Result<Option<String>, Failure> {
         let sql = "SELECT format('%s, line %s: %s', sourcefile, sourceline, error)
                    FROM pg_file_settings WHERE error IS NOT NULL
                    AND NOT EXISTS (SELECT FROM pg_file_settings WHERE applied);";
-        Ok(self.ask(sql).await?.into_iter().flatten().next())
+        let error = self.ask(sql).await?.into_iter().flatten().next();
+        match (&error, had_error) {
+            (Some(error), false) => log!("{consequence} until this is corrected: {error}"),
+            (None, true) => drop(self.ask("SELECT pg_reload_conf();").await?),
+            (Some(_), true) | (None, false) => {}
+        }
+        Ok(error)
     }
 
-    /// The standbys on which commits still count.
+    /// The standbys on which commits still count, including those that are not connected.
     pub(crate) async fn counted(&self) -> Result<BTreeSet<String>, Failure> {
         let sql = "SELECT application_name FROM pg_stat_replication
-                   WHERE sync_priority > 0 AND application_name ~ '^n[0-9]+$';";
+                   WHERE sync_priority > 0 AND application_name ~ '^n[0-9]+$'
+                   UNION SELECT name[1] FROM regexp_matches(
+                     current_setting('synchronous_standby_names'), '\"(n[0-9]+)\"', 'g') name;";
         Ok(self.ask(sql).await?.into_iter().flatten().collect())
     }
 
@@ -1096,7 +1111,7 @@ fn timeline_of(file: &str) -> Option<u64> {
     u64::from_str_radix(file.get(..8).filter(|_| is_segment)?, 16).ok()
 }
 
-fn remove(path: &Path) -> Result<(), Failure> {
+fn remove(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         fs::remove_dir_all(path)?;
     } else if path.exists() {
