@@ -423,11 +423,7 @@ pub(super) fn readiness(
     if let Some(rejection) = view.rejection() {
         return Err(rejection);
     }
-    if view.is_leaving || view.is_draining {
-        return Err(format!(
-            "{me} is handing over its work, and will be stopped"
-        ));
-    }
+    refuse_draining(view)?;
     let own = view.members.iter().find(|member| member.node == me);
     if own.is_none_or(|own| own.state != State::Alive) {
         return Err(format!("{me} is no longer a member of the cluster"));
@@ -439,6 +435,16 @@ pub(super) fn readiness(
     }
     require_states(state_problems)?;
     Ok(format!("{me} is a member"))
+}
+
+fn refuse_draining(view: &PublishedView) -> Result<(), String> {
+    let me = view.status.me.node;
+    match view.is_leaving || view.is_draining {
+        true => Err(format!(
+            "{me} is handing over its work, and will be stopped"
+        )),
+        false => Ok(()),
+    }
 }
 
 /// Fails if the node cannot serve one of its replicated states. `/health/quorum` must not ask this:
@@ -502,6 +508,7 @@ fn follows(view: &PublishedView, host: &Host, max_lag: u64) -> Check {
     if view.has_left {
         return Err("it has left the cluster".to_owned());
     }
+    refuse_draining(view)?;
     if !status.has_quorum {
         return Err("it reaches no leader, so its data may be stale".to_owned());
     }
@@ -718,6 +725,16 @@ mod tests {
                 well(Time::ZERO, &view),
                 ["/livez", "/readyz", "/health/quorum"]
             );
+        }
+    }
+
+    #[test]
+    fn node_that_hands_over_its_work_is_no_replica() {
+        for (is_draining, is_leaving) in [(true, false), (false, true)] {
+            let mut view = view(&[1, 2, 3], &ALIVE, &[]);
+            assert!(well(Time::ZERO, &view).contains(&"/health/replica"));
+            (view.is_draining, view.is_leaving) = (is_draining, is_leaving);
+            assert_eq!(well(Time::ZERO, &view), ["/livez", "/health/quorum"]);
         }
     }
 
