@@ -89,7 +89,7 @@ groups:
           summary: "a replicated state at {{ $labels.instance }} has halted, hangs or is missing"
           runbook: docs/operations.md#quoratestatefailed
       - alert: QuorateApplyLag
-        expr: quorate_raft_commit_index - quorate_raft_applied_index > 10000
+        expr: quorate_raft_commit_index - quorate_raft_applied_index + quorate_health_states_backlog > 10000
         for: 1m
         labels: { severity: warning }
         annotations:

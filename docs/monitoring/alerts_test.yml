@@ -37,6 +37,10 @@ tests:
       - { series: 'quorate_failover_leader_elections_total{job="quorate", instance="n2"}', values: "0+1x40" }
       - { series: 'quorate_raft_commit_index{job="quorate", instance="n2"}', values: "50000x40" }
       - { series: 'quorate_raft_applied_index{job="quorate", instance="n2"}', values: "10x40" }
+      - { series: 'quorate_health_states_backlog{job="quorate", instance="n2"}', values: "0x40" }
+      - { series: 'quorate_raft_commit_index{job="quorate", instance="n3"}', values: "50000x40" }
+      - { series: 'quorate_raft_applied_index{job="quorate", instance="n3"}', values: "50000x40" }
+      - { series: 'quorate_health_states_backlog{job="quorate", instance="n3"}', values: "20000x40" }
       - { series: 'quorate_raft_is_disk_stalled{job="quorate", instance="n2"}', values: "1x40" }
       - { series: 'quorate_communication_queue_delay_seconds_bucket{job="quorate", instance="n2", priority="critical", le="0.262144"}', values: "0x40" }
       - { series: 'quorate_communication_queue_delay_seconds_bucket{job="quorate", instance="n2", priority="critical", le="1.048576"}', values: "0+100x40" }
@@ -64,7 +68,7 @@ tests:
         exp_samples: [{ value: 1, labels: "{}" }]
       - expr: 'count(ALERTS{alertname="QuorateApplyLag", alertstate="firing"})'
         eval_time: 15m
-        exp_samples: [{ value: 1, labels: "{}" }]
+        exp_samples: [{ value: 2, labels: "{}" }]
       - expr: 'count(ALERTS{alertname="QuorateDiskStalled", alertstate="firing"})'
         eval_time: 15m
         exp_samples: [{ value: 1, labels: "{}" }]

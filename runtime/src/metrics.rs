@@ -50,6 +50,8 @@ metrics! {
         event_loop_stalls: Counter in Health,
         /// Replicated states that keep this node from being ready: halted, missing or hung.
         states_failed: Gauge in Health,
+        /// Committed entries that wait for the `apply` of this node's replicated states.
+        states_backlog: Gauge in Health,
         /// 1 while this boot is being recorded; 0 without a recorder or after the recording ends.
         recording: Gauge in Health,
         /// Sessions that this node took over from a node that was gone or handed them over.
@@ -101,6 +103,7 @@ impl Metrics {
         let (now, transactions) = (context.runtime.now(), context.services.transactions());
         sum.sessions_migrated = context.services.sessions_migrated.load(Ordering::Relaxed);
         sum.states_failed = context.machines.problems(now, BATCH_HUNG).len() as u64;
+        sum.states_backlog = context.machines.backlog();
         sum.transactions_committed = transactions.stats.committed;
         sum.transactions_aborted = transactions.stats.aborted;
         sum.transactions_recovered = transactions.stats.recovered;

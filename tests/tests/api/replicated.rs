@@ -1401,6 +1401,7 @@ async fn shutdown_waits_for_the_command_in_progress_and_leaves_the_backlog_to_th
         let barrier = node.propose(Command::Barrier).await.expect("it leads");
         barrier.outcome.expect("it is done");
     }
+    assert!(node.get_all_metrics().states_backlog > 0);
 
     // That is longer than the node waits for its other tasks.
     let early = runtime
