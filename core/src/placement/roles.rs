@@ -273,13 +273,17 @@ impl Roles {
                 .filter(|it| *it == Some(*peer))
                 .count()
         };
+        let old = cluster.state.role(&spec.name).and_then(|it| it.holder);
         let rank = |peer: Peer| {
             let report = report(peer, &spec.name, cluster);
             let Candidate { position, priority } = report.unwrap_or_default();
             let zone = cluster.live_member(peer.node).and_then(|it| it.zone);
             let is_elsewhere = spec.zone.is_some() && zone != spec.zone;
             // If all have lost a role they take turns, so that a broken one does not keep it.
-            let lost_at = self.cooldowns.get(&peer.node).copied();
+            let lost_at = match old.is_some_and(|old| old.node == peer.node && old != peer) {
+                true => Some(review.now),
+                false => self.cooldowns.get(&peer.node).copied(),
+            };
             let goes = cluster.is_removed_or_leaving(peer.node);
             // The position ranks first: data that the new holder lacks is lost.
             let health = (

@@ -305,6 +305,18 @@ mod roles {
     }
 
     #[test]
+    fn restarted_holder_does_not_get_its_role_back_by_its_lower_id() {
+        let spec = RoleSpec::new(RoleName::new("primary").unwrap(), Placement::Voter);
+        let mut fixture = Fixture::new(&[2, 3], 0, [spec].into());
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        step(&mut fixture, 0, alive(peer(3, 1)));
+        step(&mut fixture, 0, granted(peer(2, 1), 5));
+        step(&mut fixture, 0, leading);
+        let out = step(&mut fixture, 1, alive(peer(2, 2)));
+        assert_eq!(out, grant(peer(3, 1), 5));
+    }
+
+    #[test]
     fn leader_role_follows_leadership() {
         let mut fixture = failover(Placement::Leader);
         step(&mut fixture, 0, granted(peer(2, 1), 5));
