@@ -1,6 +1,7 @@
 //! Resolves a seed name periodically.
 
 use std::io;
+use std::iter;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
@@ -77,7 +78,11 @@ impl<S: Runtime> Lookup<S> {
 
     async fn resolve(&self, answer: &Sender<Found>, answers: &Receiver<Found>) -> Found {
         let running = answer.sender_count() - 1;
-        if answers.is_empty() && running < LOOKUPS_MAX {
+        // A lookup that has failed late was already counted, as a timeout.
+        let late = iter::from_fn(|| answers.try_recv().ok());
+        if let Some(found) = late.filter(Result::is_ok).last() {
+            let _cannot_be_full = answer.try_send(found);
+        } else if running < LOOKUPS_MAX {
             let (resolver, name) = (self.resolver.clone(), self.name.clone());
             let answer = answer.clone();
             // A lookup cannot be cancelled, and tokio waits for its blocking work at shutdown.
