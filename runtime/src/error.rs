@@ -154,7 +154,10 @@ pub enum Error {
     Refused(#[from] Refusal),
     /// The role is exclusive and its holder may still be working. A new epoch would not fence that
     /// holder, so the role cannot be moved.
-    #[error("{role} is exclusive: let its holder end its work, and release it or hand it over")]
+    #[error(
+        "{role} is exclusive: let its holder end its work, and release it or hand it over; if the \
+         holder is gone, call `confirm_stopped` first"
+    )]
     Exclusive {
         /// The name of the role.
         role: String,

@@ -44,7 +44,8 @@ pub enum RestartMethod {
     Exec,
     /// The node keeps running but refuses requests of others, and calls this function. The host
     /// must then stop the node and start it again. The function may block. If it panics, or the
-    /// rolling restart ends first, the node serves again.
+    /// rolling restart ends first, the node serves again. So a host that is slow to stop the node
+    /// should stay up if it no longer drains by then: another node may have its turn.
     Hook(Arc<dyn Fn() + Send + Sync>),
 }
 

@@ -47,7 +47,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::Refused`] when no seed answered within `membership.join_timeout`. The first node
     /// that returns after an outage of the whole cluster may get this; it need not exit.
     /// [`Error::PeersRefused`], with the reasons, when seeds answered but every connection was
-    /// refused. The only voter ignores seeds with a log from before its recovery.
+    /// refused. That includes a seed that leads back to this node through a proxy or NAT, because
+    /// it looks like a second process with this certificate. The only voter ignores seeds with a
+    /// log from before its recovery.
     pub async fn join_cluster(&self, mut seeds: Vec<SocketAddr>) -> Result<(), Error> {
         let listens_on = self.running()?.listens_on;
         seeds.retain(|seed| !is_own(listens_on, *seed));

@@ -250,7 +250,8 @@ impl<S: Runtime> RoleHandle<S> {
     /// moved in the meantime, or this node does not vote.
     /// [`Error::Refused`] when the leadership transfer fails, or the role
     /// does not follow the leader within `control.proposal_timeout`. [`Error::Exclusive`] when the
-    /// role is exclusive and any node holds it, this one included: the holder may still be working.
+    /// role is exclusive and any node holds it, this one included, or it was revoked and not
+    /// granted since: the holder may still be working.
     /// See [`HeldRole::hand_over`] and [`confirm_stopped`](Self::confirm_stopped). An exclusive
     /// role on the leader moves after its lease instead. [`Error::RoleNotConfigured`] when the role
     /// is held and this node cannot tell whether it is exclusive. [`Error::UnknownRole`] when the
