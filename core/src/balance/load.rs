@@ -81,6 +81,7 @@ pub(super) struct Load {
     refusing_until: AtomicU64,
     failures_in_a_row: AtomicU32,
     ejections: AtomicU32,
+    ejected_at: AtomicU64,
     ejected_until: AtomicU64,
     /// When the latest request began.
     latest: AtomicU64,
@@ -197,6 +198,10 @@ impl<H> InFlight<H> {
             let own = u16::try_from(Arc::strong_count(&self.shared) - 1).unwrap_or(u16::MAX);
             load.set_pending(now, report.pending.saturating_sub(own));
             load.set_busy(now, report.busy);
+        }
+        // An ejected node gets requests if there is no better one. An older request proves nothing.
+        if load.is_ejected(now) && self.since.as_nanos() > load.ejected_at.load(Relaxed) {
+            load.ejected_until.store(0, Relaxed);
         }
         load.on_success(now, log2(now.since(self.since).as_nanos()));
         self.forget();
@@ -439,6 +444,7 @@ impl Load {
         let ejections = (self.ejections.load(Relaxed) + 1).min(EJECTIONS_MAX);
         let until = now + EJECTION * ejections;
         self.ejections.store(ejections, Relaxed);
+        self.ejected_at.store(now.as_nanos(), Relaxed);
         self.ejected_until.store(until.as_nanos(), Relaxed);
         self.slow_path_until.fetch_max(until.as_nanos(), Relaxed);
         // The first failure after the ejection ejects the node again.

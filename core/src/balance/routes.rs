@@ -21,6 +21,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::iter::successors;
 use core::sync::atomic::{AtomicI32, Ordering::Relaxed};
 use core::time::Duration;
 
@@ -29,7 +30,7 @@ use super::load::{BUSY, BUSY_FOR, Entry, InFlight, exp2};
 use super::offer::CAPACITY_DEFAULT;
 use super::request::{NoTarget, Request};
 use super::schedule::Schedule;
-use super::tables::{Holder, Owner, Tables};
+use super::tables::{Holder, Owner, Tables, serving_holder};
 use super::{Snapshot, Target};
 use crate::control::{Strategy, Weights};
 use crate::fingerprint::scramble;
@@ -484,7 +485,10 @@ impl<H> Routes<H> {
         for (name, table) in written.iter().filter_map(named).chain(others) {
             let owner = match &table.owner {
                 Owner::Node(owner) => *owner,
-                Owner::Missing(role) => return Err(NoTarget::NoHolder { role: role.clone() }),
+                // A table that only replicas name must not stop the requests for other tables.
+                Owner::Missing(role) => serving_holder(role, &self.snapshot)
+                    .filter(|_| !written.contains(name))
+                    .ok_or_else(|| NoTarget::NoHolder { role: role.clone() })?,
                 Owner::Nobody => return Err(NoTarget::ReadOnlyTable { table: name.into() }),
             };
             if only.is_some_and(|(index, _)| index != owner.0) {
@@ -603,7 +607,10 @@ impl<H> Routes<H> {
         for name in reads.iter().rev() {
             let Some(table) = self.tables.get(name) else {
                 // The owner of all named tables also has the others, such as those of the system.
-                let owner = self.common_owner(&[], true).ok().flatten();
+                let owner = match self.common_owner(&[], true) {
+                    Err(error @ NoTarget::NoHolder { .. }) => return Err(error),
+                    owner => owner.ok().flatten(),
+                };
                 let owner = owner.ok_or_else(|| NoTarget::UnknownTable { table: name.into() })?;
                 return self.pick_owner(owner, reads, context);
             };
@@ -795,8 +802,16 @@ impl<H> Routes<H> {
         if self.compares_all(turns) {
             // A node in its slow start has few requests, but takes no turns from older nodes.
             let warm_at = self.nodes[first].warm_at.max(context.now);
+            // Ties go to the start of the rotation. If that node is of no use, draw another, or
+            // its neighbour would get all its turns.
+            let is_usable = |turn: &u64| {
+                let index = turns.turn(*turn);
+                self.has_all(index, tables) && self.verdict(index, context) == Verdict::Fit
+            };
+            let starts = successors(Some(turn), |it| Some(scramble(*it)));
+            let start = starts.take(2 * DRAWS as usize).find(is_usable);
             let warm = turns
-                .rotation(turn)
+                .rotation(start.unwrap_or(turn))
                 .filter(|it| self.nodes[*it].warm_at <= warm_at);
             let least = warm.min_by_key(|index| rank(*index));
             return [least.unwrap_or(first), first];

@@ -106,10 +106,7 @@ impl Tables {
         tables: impl Iterator<Item = (&'a String, &'a RoleName)>,
         snapshot: &Snapshot,
     ) {
-        let is_served = |role: &RoleName| {
-            let offer = (snapshot.live_holder(role)).map(|it| &snapshot.targets()[it.0].offer);
-            offer.is_some_and(|it| it.tables.values().flatten().any(|it| it == role))
-        };
+        let is_served = |role| serving_holder(role, snapshot).is_some();
         self.lost = tables
             .filter(|(_, role)| snapshot.roles().contains_key(*role))
             .filter(|(name, role)| !self.rows.contains_key(*name) && !is_served(role))
@@ -145,6 +142,13 @@ impl Tables {
         sets.sort_by_key(|(_, number)| **number);
         sets.into_iter().map(|(set, _)| set.as_slice())
     }
+}
+
+/// The live holder of a role, if it has named a table of that role.
+pub(super) fn serving_holder(role: &RoleName, snapshot: &Snapshot) -> Option<Holder> {
+    let owners = |index: usize| snapshot.targets()[index].offer.tables.values().flatten();
+    let holder = snapshot.live_holder(role);
+    holder.filter(|(index, _)| owners(*index).any(|it| it == role))
 }
 
 /// For each offered name, the nodes that have a table of that name.

@@ -405,6 +405,22 @@ fn unknown_latency_neither_starves_nor_attracts() {
 }
 
 #[test]
+fn ejection_ends_when_a_request_that_began_during_it_succeeds() {
+    let mut table = Table::of(2);
+    table.use_strategy(Strategy::RoundRobin);
+    let earlier = table.begin_at(2);
+    table.now = table.now + Duration::from_millis(1);
+    for _ in 0..5 {
+        table.begin_at(2).failed(table.now);
+    }
+    table.now = table.now + Duration::from_millis(1);
+    earlier.done(table.now, None);
+    assert_eq!(table.shares(&ANY(), 100, 2), [100, 0]);
+    table.done(2, Duration::ZERO, None);
+    assert_eq!(table.shares(&ANY(), 100, 2), [50, 50]);
+}
+
+#[test]
 fn ejected_node_returns_after_ten_seconds_and_goes_at_its_first_failure() {
     let mut table = Table::of(2);
     table.use_strategy(Strategy::RoundRobin);
@@ -434,12 +450,14 @@ fn ejected_node_returns_after_ten_seconds_and_goes_at_its_first_failure() {
 
 #[test]
 fn share_of_a_dead_node_does_not_fall_on_its_neighbour() {
-    let mut table = Table::of(10);
-    table.use_strategy(Strategy::RoundRobin);
-    table.learn([suspicion(peer(4), true)]);
-    let shares = table.shares(&ANY(), 10_000, 10);
-    assert_eq!(shares[3], 0);
-    assert!(shares.iter().all(|share| *share < 1250), "{shares:?}");
+    for strategy in [Strategy::RoundRobin, Strategy::LeastConnections] {
+        let mut table = Table::of(10);
+        table.use_strategy(strategy);
+        table.learn([suspicion(peer(4), true)]);
+        let shares = table.shares(&ANY(), 10_000, 10);
+        assert_eq!(shares[3], 0);
+        assert!(shares.iter().all(|share| *share < 1250), "{shares:?}");
+    }
 }
 
 #[test]
@@ -1478,6 +1496,29 @@ fn join_stays_in_the_data_centre_beside_a_cheaper_node_that_lacks_a_table() {
     let _in_flight = table.begin_at(2);
     let reads = ["a", "b"].map(String::from).into();
     assert_eq!(table.shares(&Request { reads, ..ANY() }, 10, 3), [0, 10, 0]);
+}
+
+#[test]
+fn table_that_only_a_replica_names_does_not_stop_other_requests() {
+    let mut table = Table::of(2);
+    table.learn([
+        offered(1, [has(Some("p"), &["orders"])]),
+        granted("p", 1, 5),
+    ]);
+    table.learn([offered(2, [has(Some("p"), &["orders", "invoices"])])]);
+    assert_eq!(table.picked(&Request::read("pg_class"), 0), Ok(1));
+    assert_eq!(table.picked(&Request::write("unnamed"), 0), Ok(1));
+    let no_holder = Err(NoTarget::NoHolder { role: role("p") });
+    assert_eq!(table.picked(&Request::write("invoices"), 0), no_holder);
+}
+
+#[test]
+fn read_of_an_unnamed_table_waits_for_the_next_holder() {
+    let mut table = Table::of(2);
+    table.learn([1, 2].map(|it| offered(it, [has(Some("p"), &["orders"])])));
+    table.learn([granted("p", 1, 5), gone(peer(1))]);
+    let no_holder = Err(NoTarget::NoHolder { role: role("p") });
+    assert_eq!(table.picked(&Request::read("pg_class"), 0), no_holder);
 }
 
 #[test]
