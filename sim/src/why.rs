@@ -289,13 +289,21 @@ impl<'a> Explanation<'a> {
 
     /// Explains a suspicion, and adds further suspicions of the same peer up to `until`.
     fn explain_suspicion(&mut self, number: usize, peer: Peer, until: usize) {
-        let origin = self.origin(number, peer, "suspicion", |it| is_suspicion(it, peer));
+        let is = |it: &TraceEvent| is_suspicion(it, peer);
+        let heard = self.origin(number, peer, "suspicion", is);
+        // Gossip cannot be followed through a node without a recording, but it names the accuser.
+        let TraceEvent { node, .. } = self.record.all[heard];
+        let accuser = accuser(&self.record.all[heard], peer);
+        let Some(origin) = self.unrefuted(heard + 1, accuser, peer, is) else {
+            let answered = self.last(heard, |it| it.node == node && is_ack_of(it, peer.node));
+            return self.circumstances(answered.unwrap_or(0), until, [peer.node; 2]);
+        };
+        self.add(origin, "suspicion");
         for (number, this) in self.between(origin, until + 1) {
             if is_suspicion(this, peer) {
                 self.add(number, "also suspected");
             }
         }
-        self.add(origin, "suspicion");
         self.add_failed_probe(origin, peer, until);
     }
 
@@ -625,7 +633,17 @@ fn member_events(this: &TraceEvent) -> impl Iterator<Item = &MemberEvent> {
 }
 
 fn is_suspicion(this: &TraceEvent, of: Peer) -> bool {
-    member_events(this).any(|it| matches!(it, MemberEvent::Suspected { peer, .. } if *peer == of))
+    accuser(this, of).is_some()
+}
+
+/// The node whose probe has failed, if this event begins a suspicion of `of`.
+fn accuser(this: &TraceEvent, of: Peer) -> Option<NodeId> {
+    member_events(this).find_map(|it| {
+        let MemberEvent::Suspected { peer, evidence } = it else {
+            return None;
+        };
+        (*peer == of).then_some(evidence.accuser)
+    })
 }
 
 fn command(this: &TraceEvent) -> Option<&Command> {

@@ -473,3 +473,54 @@ fn late_step_shows_as_a_pause_in_why_and_view() {
     let found: Vec<_> = events.iter().map(|it| (it.lane, it.kind)).collect();
     assert_eq!(found, [(3, "pause"), (3, "resume")]);
 }
+
+/// Imports a run without the recordings of the nodes in `unrecorded`.
+fn imported(name: &str, scenario: &str, unrecorded: &[NodeId]) -> Record {
+    let plan = Plan::from_text(name, scenario).expect("a plan");
+    let directory = folder(name);
+    for (peer, boot) in recorded_boots(&des::record(&plan).1, |_| 0) {
+        if !unrecorded.contains(&peer.node) {
+            std::fs::write(file(&directory, peer), boot.bytes).expect("written");
+        }
+    }
+    let imported = recording_import::read(&[directory]);
+    imported.expect("replayed").record
+}
+
+#[test]
+fn crash_of_a_leader_with_a_fast_clock_comes_before_the_failover() {
+    let scenario = "nodes 3\nclients none\nat 1s transfer leadership to n1\n\
+                    at 2s clock n1 drift +50000ppm\nat 10020ms crash n1\nend at 12s";
+    let record = imported("fast", scenario, &[]);
+    let evidence = why(&record, NodeId(1), Fact::Dead, Some(0));
+    let is_crash = |it: &quorate_sim::why::Evidence| it.words.contains("breaks off");
+    assert!(evidence.iter().any(is_crash), "{evidence:#?}");
+}
+
+#[test]
+fn boots_of_a_node_do_not_overlap_although_a_clock_stands_still() {
+    let scenario = "nodes 3\nat 2s crash n1, restart after 100ms\n\
+                    at 5s clock n2 drift -900000ppm for 5s\n\
+                    at 12s crash n1, restart after 100ms\nend at 16s";
+    let mut runs = false;
+    for this in &imported("still", scenario, &[]).all {
+        let starts = matches!(this.what, What::Started { .. });
+        if this.node == Some(NodeId(1)) && (starts || matches!(this.what, What::Ended(_))) {
+            assert_ne!(runs, starts, "at {} ns", this.at_ns);
+            runs = starts;
+        }
+    }
+}
+
+#[test]
+fn why_shows_only_the_probe_of_the_accuser_although_a_node_is_unrecorded() {
+    for unrecorded in [1, 2, 3, 4].map(NodeId) {
+        let scenario = "nodes 5\nat 4s pause n5 for 7s\nend at 10s";
+        let record = imported("accuser", scenario, &[unrecorded]);
+        let evidence = why(&record, NodeId(5), Fact::Suspect, Some(0));
+        for probe in evidence.iter().filter(|it| it.part == "probe") {
+            let accuser = format!("accused by n{}", probe.node);
+            assert!(evidence[0].words.contains(&accuser), "{evidence:#?}");
+        }
+    }
+}

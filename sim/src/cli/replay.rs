@@ -152,6 +152,12 @@ pub(super) fn read_recordings(paths: &[PathBuf]) -> Result<ImportedRecordings, F
         let file = file.display();
         complain(format!("{file}: skipped: its start is missing or torn"));
     }
+    if imported.drift_ns > 0 {
+        complain(format!(
+            "the clocks drifted apart: times of different nodes may be off by up to {}",
+            span(imported.drift_ns)
+        ));
+    }
     for boot in &imported.recorded_boots {
         if let Some(panic) = &boot.panic {
             complain(format!("{}: {panic}", boot.file.display()));
@@ -173,12 +179,6 @@ fn print_summary(imported: &ImportedRecordings, is_complete: bool) {
         let (seconds, millis) = (unix_ns / 1_000_000_000, unix_ns / 1_000_000 % 1_000);
         say(format!(
             "t=0 is second {seconds}.{millis:03} of Unix time, according to the wall clocks"
-        ));
-    }
-    if imported.drift_ns > 0 {
-        say(format!(
-            "the clocks drifted apart: times of different nodes may be off by up to {}",
-            span(imported.drift_ns)
         ));
     }
 }

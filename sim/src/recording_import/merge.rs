@@ -1,11 +1,15 @@
-//! Merges the steps of all boots in timeline order, but always puts a send before its receive.
+//! Merges the steps of all boots in timeline order, but always puts a send before its receive, and
+//! the end of a boot before the node's next start.
+
+use std::collections::BTreeMap;
 
 use quorate_core::id::{NodeId, Peer};
+use quorate_core::node::{Action, Event};
 
 use super::boot::ReplayedBoot;
 use super::clock::Timeline;
 use super::connections::{Connections, Matches};
-use crate::record::{MachineCondition, Record, What};
+use crate::record::{End, MachineCondition, Record, What};
 
 /// Merges the boots into one record.
 pub(super) fn merge(
@@ -22,10 +26,34 @@ pub(super) fn merge(
         record: Record::new(None),
         taken: vec![None; boots.len()],
     };
+    let broken = broken_by_end(boots, connections);
     while let Some(index) = merge.earliest() {
-        merge.take(index);
+        merge.take(merge.ending_peer(index, &broken).unwrap_or(index));
     }
     merge.record
+}
+
+/// The ends of connections that were still open when their process ended, each with its boot.
+fn broken_by_end(boots: &[ReplayedBoot], connections: &Connections) -> BTreeMap<End, usize> {
+    let mut broken = BTreeMap::new();
+    for (index, (boot, links)) in boots.iter().zip(connections).enumerate() {
+        if What::Ended(boot.info.tail).is_recorder_stop() {
+            continue;
+        }
+        let mut open = links.clone();
+        for step in &boot.steps {
+            if let Event::LinkDown { link } = &step.event {
+                open.remove(link);
+            }
+            for action in &step.actions {
+                if let Action::Hangup { link } = action {
+                    open.remove(link);
+                }
+            }
+        }
+        broken.extend(open.into_values().map(|end| (end, index)));
+    }
+    broken
 }
 
 struct Merge<'a> {
@@ -55,12 +83,30 @@ impl Merge<'_> {
         Some(self.timeline.at(index, own.as_nanos()))
     }
 
+    /// The unfinished boot whose end causes the next step of this one, by breaking a connection.
+    /// If it ends later than clock drift explains, the connection has broken for another reason.
+    fn ending_peer(&self, index: usize, broken: &BTreeMap<End, usize>) -> Option<usize> {
+        let Event::LinkDown { link } = &self.boots[index].steps.get(self.taken[index]?)?.event
+        else {
+            return None;
+        };
+        let (connection, side) = *self.connections[index].get(link)?;
+        let peer = *broken.get(&(connection, 1 - side))?;
+        self.next_ns(peer)?;
+        let last = self.boots[peer].steps.last()?.now;
+        let latest = self.next_ns(index)?.saturating_add(self.timeline.drift_ns);
+        (self.timeline.at(peer, last.as_nanos()) <= latest).then_some(peer)
+    }
+
     /// Merges the next step of a boot, after all steps that it depends on. If clock drift puts an
     /// effect before its cause, causal order wins.
     fn take(&mut self, index: usize) {
         let mut open = vec![index];
         while let Some(index) = open.last().copied() {
-            match self.pending_sender(index) {
+            match self
+                .pending_sender(index)
+                .or_else(|| self.pending_boot(index))
+            {
                 Some(sender) if !open.contains(&sender) => open.push(sender),
                 _ => {
                     self.take_one(index);
@@ -77,6 +123,15 @@ impl Merge<'_> {
         let (sender, step) = self.matches.get(&(index, next))?;
         let is_taken = self.taken[*sender].is_some_and(|taken| taken > *step);
         (!is_taken).then_some(*sender)
+    }
+
+    /// The previous boot of the same node, if it is unfinished and this one has not started.
+    fn pending_boot(&self, index: usize) -> Option<usize> {
+        let before = index
+            .checked_sub(1)
+            .filter(|_| self.taken[index].is_none())?;
+        let node = |index: usize| self.boots[index].info.boot.node;
+        (node(before) == node(index) && self.next_ns(before).is_some()).then_some(before)
     }
 
     /// Merges the start of a boot or its next step, and its end if no further step follows.
