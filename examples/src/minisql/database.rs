@@ -43,7 +43,7 @@ pub(crate) struct Database {
     pub(crate) manager: ClusterNetworkManager,
     pub(crate) catalog: Replicated<Catalog>,
     copies: Copies,
-    /// The files of copies that have arrived for this node.
+    /// The file that has arrived last for each table, after the number of its transfer.
     arrived: tokio::sync::Mutex<BTreeMap<u64, Vec<u8>>>,
 }
 
@@ -107,18 +107,20 @@ impl Database {
                 Ok(_) => Ok(Answer::default()),
                 Err(_) => Err(SqlError::new(NO_FILE, "this node has no file of the table")),
             },
-            Ask::Adopt { table } => {
+            Ask::Adopt { table, transfer } => {
                 // Held until the end: two copies of a table may arrive one after the other.
                 let mut arrived = self.arrived.lock().await;
-                let file = arrived.remove(&table);
+                let bytes = arrived.remove(&table).unwrap_or_default();
+                // A stream that an earlier owner has given up can arrive late.
+                let file = bytes.strip_prefix(&transfer.to_le_bytes());
                 let file = file.ok_or_else(|| SqlError::elsewhere("the copy did not arrive"))?;
-                self.copies.adopt(table, &file)?;
+                self.copies.adopt(table, file)?;
                 Ok(Answer::default())
             }
         }
     }
 
-    /// Receives the copies of tables that owners send: an id, and a file.
+    /// Receives the copies of tables that owners send: an id, a random number, and a file.
     async fn receive_copies(self: Arc<Self>) {
         let messages = self.manager.messages();
         while let Some(mut stream) = messages.next_stream().await {
@@ -251,10 +253,19 @@ impl Database {
             members.retain(|it| it.state.is_live());
             let is_live = |node: &NodeId| members.iter().any(|it| it.node == *node);
             let mut next: Vec<NodeId> = copies.iter().copied().filter(is_live).collect();
-            // The node with the fewest tables, unless it has failed to store this one.
+            // The voter with the fewest tables, unless it has failed to store this one. A copy on a
+            // learner keeps the data, but only a voter can take the table over.
+            let voters = self.manager.status().await?.voters;
             let fits = |it: &&Member| !it.is_witness && !copies.contains(&it.node);
             let nodes = members.iter().filter(fits);
-            let rank = |it: &Catalog, node| (failures.get(&node).copied(), it.load(node), node);
+            let rank = |it: &Catalog, node| {
+                (
+                    failures.get(&node).copied(),
+                    !voters.contains(node),
+                    it.load(node),
+                    node,
+                )
+            };
             let load = |it: &Catalog| nodes.min_by_key(|member| rank(it, member.node));
             let new = self.catalog.read_local(load)?;
             if next == copies && (copies.len() >= COPIES || new.is_none()) {
@@ -338,10 +349,13 @@ impl Database {
     ) -> Result<(), Failure> {
         let (manager, priority) = (&self.manager, MessagePriority::Low);
         let mut stream = manager.open_stream(to.node, to.address, priority).await?;
+        let transfer = random();
         stream.write_all(&table.to_le_bytes()).await?;
+        stream.write_all(&transfer.to_le_bytes()).await?;
         stream.write_all(file).await?;
         stream.finish().await?;
-        self.ask(to.node, &Ask::Adopt { table }, within).await?;
+        self.ask(to.node, &Ask::Adopt { table, transfer }, within)
+            .await?;
         Ok(())
     }
 
@@ -353,7 +367,7 @@ impl Database {
         decode::<Result<Answer, SqlError>>(&answer.map_err(of_call)?)?
     }
 
-    /// Sends a statement to a node that can serve it, and to another if that node dies meanwhile.
+    /// Sends a statement to a node that can serve it, and to another if that node dies or hangs.
     pub(crate) async fn route(
         &self,
         table: &str,
@@ -364,7 +378,22 @@ impl Database {
         self.entry(table).await?;
         persist(until, || async move {
             let node = self.manager.route_query(sql, MessagePriority::Normal).await;
-            self.ask(node.map_err(SqlError::elsewhere)?, ask, ASK).await
+            let (node, asked) = (node.map_err(SqlError::elsewhere)?, Instant::now());
+            let answer = self.ask(node, ask, ASK).await;
+            if answer.is_ok() || asked.elapsed() < ASK {
+                return answer;
+            }
+            // The router would choose a copy that hangs again, as long as its node is alive.
+            match self
+                .entry(table)
+                .await?
+                .copies
+                .iter()
+                .find(|it| **it != node)
+            {
+                Some(other) => self.ask(*other, ask, ASK).await,
+                None => answer,
+            }
         })
         .await
     }

@@ -94,9 +94,13 @@ async fn run(node: Node) -> Result<(), Failure> {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         manager.status().await?;
     }
-    let database = Database::start(manager, copies).await?;
-    wire::serve(TcpListener::bind(node.sql).await?, database).await;
-    Ok(())
+    let database = Database::start(manager.clone(), copies).await?;
+    tokio::spawn(wire::serve(TcpListener::bind(node.sql).await?, database));
+    // A node that has halted must exit, or its clients would stay.
+    loop {
+        manager.status().await?;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
 }
 
 async fn up(home: PathBuf, port: u16) -> Result<(), Failure> {

@@ -45,8 +45,8 @@ pub(crate) enum Ask {
         table: String,
         statements: Vec<Statement>,
     },
-    /// Use the copy of a table that was streamed to you.
-    Adopt { table: u64 },
+    /// Use the copy of a table that was streamed to you with this random number.
+    Adopt { table: u64, transfer: u64 },
     /// Whether the node has a file of the table.
     Check { table: u64 },
 }

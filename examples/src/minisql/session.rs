@@ -615,7 +615,13 @@ impl Session {
 
     async fn show(&mut self, name: &str) -> Result<Done, SqlError> {
         let value = match name.to_lowercase().as_str() {
-            "session_id" => Some(self.saved().await?.id().to_string()),
+            "session_id" => {
+                // A session that replaces a lost one is empty.
+                if self.saved.is_none() {
+                    self.try_save().await?;
+                }
+                Some(self.saved().await?.id().to_string())
+            }
             // Drivers look for a node that accepts writes, and every node does.
             "transaction_read_only" => Some("off".to_owned()),
             "transaction isolation level" | "transaction_isolation" => Some("serializable".into()),
