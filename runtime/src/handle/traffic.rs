@@ -349,7 +349,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             let mut own = self.own_message(priority, message.as_ref());
             let since = self.now();
             while let Err(refused) = self.inner.inbox.offer(own) {
-                let context = &self.running()?.context;
+                let context = match self.running() {
+                    Err(Error::NotStarted) if before > 0 => {
+                        return Err(Error::Disconnected { target });
+                    }
+                    running => &running?.context,
+                };
                 let timeout = context.transport.retry_interval * context.transport.attempts;
                 if self.has_stopped() {
                     return Err(self.stop_reason());

@@ -479,6 +479,17 @@ async fn message_to_the_own_node_waits_for_room() {
 }
 
 #[tokio::test]
+async fn batch_that_fills_the_own_inbox_before_the_start_may_have_happened() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
+    let builder = builder.configure(|config| config.transport.message_bytes_max = 64 * 1024);
+    let node = builder.build().await.expect("a node");
+    let batch = [(); 3].map(|()| text(64 * 1024));
+    let sent = node.send_messages(A, None, &batch, MessagePriority::Normal);
+    assert_eq!(sent.await, Err(Error::Disconnected { target: A }));
+}
+
+#[tokio::test]
 async fn send_is_not_blocked_by_thousands_of_unpolled_sends() {
     let pair = Pair::<TokioRuntime, TokioRuntime>::new().await;
     let connected = pair.send(MessagePriority::Normal, text(1)).await;
