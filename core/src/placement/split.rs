@@ -254,6 +254,10 @@ impl Advisor {
             }
             self.view.changed = now;
         }
+        if cluster.has_quorum && !self.lost().any(matters) {
+            // Only learners are lost. They must not shorten the wait after a loss of the quorum.
+            (self.view.changed, self.view.unstable) = (now, now);
+        }
         if now.since(self.view.changed) >= STABLE_AFTER {
             self.long_lost = self.lost().copied().collect();
         }

@@ -1758,6 +1758,13 @@ fn outage_that_is_over_does_not_count_towards_the_advice_to_stop() {
 }
 
 #[test]
+fn dead_learner_does_not_turn_a_short_loss_of_the_quorum_into_advice() {
+    let has_quorum = |secs| !(30..33).contains(&secs);
+    let advice = seconds_of_advice(Strategy::LogBacked, &[], true, has_quorum);
+    assert_eq!(advice, [0; 0]);
+}
+
+#[test]
 fn member_that_has_long_been_dead_does_not_make_restarts_add_up() {
     let outages = [(5, 15..22), (4, 24..31), (3, 33..40), (2, 42..49)];
     let advice = seconds_of_advice(Strategy::KeepMajority, &outages, true, |_| true);
