@@ -123,13 +123,14 @@ impl Membership {
             }
             update.state = State::Suspect;
         }
+        let is_accusation = update.state != State::Alive;
         self.weaken_unconfirmed(from, &mut update, known);
         let Some(known) = known else {
             return self.learn_unknown(now, from, update);
         };
         let received = (update.incarnation, update.state);
         let held = (known.incarnation, known.state);
-        let is_old_alive = received == (held.0, State::Alive) && held != received;
+        let is_old_alive = !is_accusation && received == (held.0, State::Alive) && held != received;
         let is_lenient = is_old_alive && mutant!(OldAliveResurrects);
         let is_taken_back = is_old_alive && held.1 != State::Left && self.is_unconfirmed(node);
         if is_taken_back {

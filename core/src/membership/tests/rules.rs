@@ -261,6 +261,11 @@ fn unconfirmed_suspicion_is_withdrawn_when_another_member_reports_alive() {
         step(&mut machine, due, Input::Tick);
     }
     let now = machine.deadline().unwrap().at;
+    // Another unconfirmed suspicion is no sign of life.
+    let mut suspicion = update(2, 1, State::Suspect);
+    suspicion.evidence = Some(Evidence::of(NodeId(3)));
+    let suspicion = gossip(3, [suspicion].to_vec());
+    assert_eq!(member_events(&step(&mut machine, now, suspicion)), []);
     let observed = || gossip(3, [update(2, 1, State::Alive)].to_vec());
     let back = member_events(&step(&mut machine, now, observed()));
     assert!(matches!(back[..], [MemberEvent::Joined(_)]), "{back:?}");
