@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
+use quorate_core::health::PartitionStatus;
+use quorate_core::id::NodeId;
 use quorate_core::node::{Action, Event};
 use quorate_core::notice::Notice;
 use quorate_core::{placement, raft};
@@ -309,6 +311,21 @@ fn relay_that_reconnects_does_not_disturb_its_replacement() {
             "nodes 4\nseed {seed}\nat 3s cut n1 <-> n3; n4 <-> n3\nat 10s heal n4 <-> n3\n\
              at 16s reset n1 <-> n2\nat 16300ms expect route n1 n3 relayed\nend at 17s"
         ));
+    }
+}
+
+/// Each of the two declares other members dead, and does not believe the other one.
+#[test]
+fn minority_never_counts_a_node_of_the_other_side_to_its_group() {
+    let text = "nodes 7\nvoters 3\nseed 1\nat 30s partition n4 n5 | rest\nend at 130s";
+    let minority = [NodeId(4), NodeId(5)];
+    for (second, notice) in notices(text) {
+        if let Notice::Partition(PartitionStatus::Split { groups }) = notice
+            && second > 48
+            && minority.iter().any(|it| groups[0].contains(it))
+        {
+            assert_eq!(groups[0], minority, "at {second} s");
+        }
     }
 }
 

@@ -254,6 +254,9 @@ pub struct Health {
     untried: BTreeSet<NodeId>,
     /// When unreachable members are dialled again.
     dial_timer: Timer,
+    /// Unreachable members that only this node has declared dead. They stay on its list, because
+    /// the others still count them, and would take their absence for a working link.
+    unconfirmed_dead: BTreeSet<NodeId>,
     /// The list as published last.
     published: BTreeSet<NodeId>,
     /// The boots of the members that joined last.
@@ -323,6 +326,7 @@ impl Health {
             unreachable: BTreeSet::new(),
             untried: BTreeSet::new(),
             dial_timer: Timer::default(),
+            unconfirmed_dead: BTreeSet::new(),
             published: BTreeSet::new(),
             boots: IdMap::default(),
             lists: BTreeMap::new(),
@@ -487,6 +491,7 @@ impl Health {
             self.on_links(cx, peer, published(LINKS_KEY));
         }
         self.lost.stop(&node);
+        self.unconfirmed_dead.remove(&node);
         // The connection may be older than the membership.
         if cx.cluster.is_direct(node) {
             self.on_reachable(cx, node);
@@ -511,6 +516,9 @@ impl Health {
     fn on_gone(&mut self, cx: &mut Context, node: NodeId, left: bool) {
         self.is_graph_changed = true;
         self.keep_cuts_of(cx, node);
+        if !left && self.unreachable.contains(&node) && cx.cluster.membership.is_unconfirmed(node) {
+            self.unconfirmed_dead.insert(node);
+        }
         self.stop_missing(node);
         self.close_relayed(cx, node, false);
         let asked = &mut self.relays_asked;
@@ -575,6 +583,7 @@ impl Health {
     fn forget(&mut self, node: NodeId) {
         self.forget_boot(node);
         self.links.remove(node);
+        self.unconfirmed_dead.remove(&node);
     }
 
     /// Keeps only the links that others have with a node: they do not publish those again when it
@@ -843,7 +852,7 @@ impl Health {
     }
 
     fn publish_list(&mut self, cx: &mut Context) {
-        let list = || self.unreachable.iter().take(UNREACHABLE_MAX);
+        let list = || (self.unreachable.union(&self.unconfirmed_dead)).take(UNREACHABLE_MAX);
         let is_kept = mutant!(UnreachableNeverWithdrawn) && self.unreachable.is_empty();
         if list().eq(&self.published) || is_kept {
             return;
