@@ -24,7 +24,8 @@
 //!   That time restarts when every newly lost member is back, so restarts of one node after the
 //!   other do not add up. While a side wins by count, a member that a boot has never met is no new
 //!   loss. For [`Strategy::LogBacked`] only what happens to voters counts as a change, and a node
-//!   with a quorum continues at once: no other side can have one.
+//!   with a quorum continues at once: no other side can have one. A node without one stops only
+//!   after it has had none for [`STABLE_AFTER`].
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -133,8 +134,8 @@ pub(super) struct Advisor {
     long_lost: BTreeSet<NodeId>,
     /// A member has joined or returned since `View::unstable`.
     has_gained: bool,
-    /// This node had a quorum at the last poll.
-    had_quorum: bool,
+    /// When this node was first found without a quorum, if it has had none since.
+    quorum_lost: Option<Time>,
     /// The last advice was to stop.
     is_stopped: bool,
     poll: Timer,
@@ -182,6 +183,7 @@ impl Advisor {
             has_restarted && !cluster.membership.knows(*node) && !removed.contains_key(node)
         };
         let me = cluster.me.node;
+        self.quorum_lost = (!cluster.has_quorum).then(|| self.quorum_lost.unwrap_or(now));
         let unknown_voters = || cluster.voters.except(me).filter(is_unknown);
         // Without a lost member there is nothing to advise, and the sets need not be made.
         let has_suspects = cluster.membership.has_suspects();
@@ -205,7 +207,6 @@ impl Advisor {
                 self.reachable.clear();
                 self.long_lost.clear();
             }
-            self.had_quorum = cluster.has_quorum;
             // The quorum may be lost some time after a suspicion starts, or before a connection
             // closes.
             return match has_suspects || lacks_quorum {
@@ -254,19 +255,16 @@ impl Advisor {
             }
             self.view.changed = now;
         }
-        if cluster.has_quorum && !self.lost().any(matters) {
-            // Only learners are lost. They must not shorten the wait after a loss of the quorum.
-            (self.view.changed, self.view.unstable) = (now, now);
-        }
         if now.since(self.view.changed) >= STABLE_AFTER {
             self.long_lost = self.lost().copied().collect();
         }
-        // One poll that falls into an election does not lose the quorum.
-        let had_quorum = core::mem::replace(&mut self.had_quorum, cluster.has_quorum);
-        self.view.has_quorum = cluster.has_quorum || had_quorum;
+        self.view.has_quorum = cluster.has_quorum;
         self.poll.set(now + POLL);
         let verdict = decide(&self.view, &self.reachable, self.strategy, now);
-        if verdict == Verdict::Stop && self.is_clear_winner(cluster) {
+        // A member that has long been lost must not turn a short stall into a stop.
+        let is_recent = |at: Time| now.since(at) < STABLE_AFTER;
+        let may_be_brief = !counts_nodes && self.quorum_lost.is_some_and(is_recent);
+        if verdict == Verdict::Stop && (may_be_brief || self.is_clear_winner(cluster)) {
             return;
         }
         if verdict != Verdict::Wait && self.is_stopped != (verdict == Verdict::Stop) {

@@ -1760,8 +1760,10 @@ fn outage_that_is_over_does_not_count_towards_the_advice_to_stop() {
 #[test]
 fn dead_learner_does_not_turn_a_short_loss_of_the_quorum_into_advice() {
     let has_quorum = |secs| !(30..33).contains(&secs);
-    let advice = seconds_of_advice(Strategy::LogBacked, &[], true, has_quorum);
-    assert_eq!(advice, [0; 0]);
+    for outages in [&[(6, 5..100)][..], &[(6, 5..17), (6, 30..33)]] {
+        let advice = seconds_of_advice(Strategy::LogBacked, outages, false, has_quorum);
+        assert_eq!(advice, [0; 0], "{outages:?}");
+    }
 }
 
 #[test]
@@ -1805,17 +1807,17 @@ fn losses_in_a_row_spare_only_a_node_that_is_connected_with_a_majority() {
 }
 
 #[test]
-fn quorum_must_be_missing_at_two_polls_before_a_node_is_advised_to_stop() {
+fn quorum_must_be_missing_for_ten_seconds_although_a_voter_has_long_been_dead() {
     let mut fixture = Fixture::new(&[1, 2, 3], 3, Vec::new());
     fixture.set_member(peer(3, 1), MemberState::Dead, |_| {});
     let mut advisor = Advisor::new(Strategy::LogBacked, true);
-    let advised_at = (0..30).filter(|secs| {
+    let advised_at = (0..40).filter(|secs| {
         let (mut cluster, mut out) = (fixture.owners.cluster(), Vec::new());
         cluster.has_quorum = *secs != 15 && *secs < 20;
         advisor.review(Time::from_millis(secs * 1000), &cluster, &mut out);
         !out.is_empty()
     });
-    assert_eq!(advised_at.collect::<Vec<_>>(), [21]);
+    assert_eq!(advised_at.collect::<Vec<_>>(), [30]);
 }
 
 /// The seconds at which n1 gets advice. All voters are alive, and the learner n4 comes and goes.
