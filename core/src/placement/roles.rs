@@ -252,7 +252,8 @@ impl Roles {
 
     /// The best live voter: most advanced, able to take over, staying in the cluster, with a disk
     /// that does not stall, not lately gone, of the highest priority, in the zone that the role
-    /// prefers, following the log, with the fewest roles, of the lowest id.
+    /// prefers, following the log, not the restarted holder, with the fewest roles, of the lowest
+    /// id.
     fn candidate(
         &self,
         spec: &RoleSpec,
@@ -280,10 +281,7 @@ impl Roles {
             let zone = cluster.live_member(peer.node).and_then(|it| it.zone);
             let is_elsewhere = spec.zone.is_some() && zone != spec.zone;
             // If all have lost a role they take turns, so that a broken one does not keep it.
-            let lost_at = match old.is_some_and(|old| old.node == peer.node && old != peer) {
-                true => Some(review.now),
-                false => self.cooldowns.get(&peer.node).copied(),
-            };
+            let lost_at = self.cooldowns.get(&peer.node).copied();
             let goes = cluster.is_removed_or_leaving(peer.node);
             // The position ranks first: data that the new holder lacks is lost.
             let health = (
@@ -293,7 +291,9 @@ impl Roles {
                 lost_at,
             );
             let fitness = (Reverse(position), health);
-            let preference = (Reverse(priority), is_elsewhere, review.is_behind(peer.node));
+            let is_behind = review.is_behind(peer.node);
+            let has_restarted = old.is_some_and(|old| old.node == peer.node && old != peer);
+            let preference = (Reverse(priority), is_elsewhere, is_behind, has_restarted);
             (priority > 0).then(|| (fitness, preference, load(&peer), peer))
         };
         let voters = cluster.voters.iter();
