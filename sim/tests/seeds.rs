@@ -314,6 +314,36 @@ fn relay_that_reconnects_does_not_disturb_its_replacement() {
     }
 }
 
+/// n4 to n7 are faster relays than n2, and have not yet published that they do not reach n3.
+#[test]
+fn relay_that_reconnects_is_asked_before_faster_ones() {
+    notices(
+        "nodes 7\nnetwork n2 latency 3ms\n\
+         at 15s reset n3 <-> n1; n3 <-> n4; n3 <-> n5; n3 <-> n6; n3 <-> n7\n\
+         at 15000100us cut n3 <-> n1; n3 <-> n4; n3 <-> n5; n3 <-> n6; n3 <-> n7\n\
+         at 16s reset n1 <-> n2\nat 16000100us cut n1 <-> n2 for 300ms\n\
+         at 17s expect route n1 n3 relayed\nend at 18s",
+    );
+}
+
+#[test]
+fn draining_node_relays_only_if_no_other_can() {
+    notices(
+        "nodes 4\nnetwork n1 <-> n3 latency 3ms\nnetwork n4 <-> n3 latency 3ms\n\
+         at 15s drain n2\nat 20s cut n1 <-> n4\n\
+         expect route n1 n4 through n3 by 35s\nend at 36s",
+    );
+}
+
+#[test]
+fn detour_returns_after_a_short_leave() {
+    notices(
+        "nodes 4\nvoters 3\nconfig voter_management.target 0\nnetwork n1 <-> n4 latency 40ms\n\
+         at 206s leave n4\nafter 1500ms join n4\n\
+         expect route n1 n4 relayed by 450s\nend at 451s",
+    );
+}
+
 /// Each of the two declares other members dead, and does not believe the other one.
 #[test]
 fn minority_never_counts_a_node_of_the_other_side_to_its_group() {

@@ -279,8 +279,8 @@ pub struct Health {
     relay_pauses: Timers<NodeId>,
     /// When the next of the [`EARLY_RELAYS`] is asked for a member.
     early_relays: Timers<NodeId>,
-    /// When to dial a member again because one of its relays has reconnected.
-    relay_retries: Timers<NodeId>,
+    /// When to dial a member again through a relay that has reconnected.
+    relay_retries: Timers<(NodeId, NodeId)>,
     /// Which relays were asked for members that are not reached directly.
     relays_asked: BTreeSet<(NodeId, NodeId)>,
     routes: DetourSelector,
@@ -584,6 +584,10 @@ impl Health {
         self.forget_boot(node);
         self.links.remove(node);
         self.unconfirmed_dead.remove(&node);
+        if self.is_mesh {
+            // The others drop these links too, and need them again if the node returns at once.
+            self.published_links.0.clear();
+        }
     }
 
     /// Keeps only the links that others have with a node: they do not publish those again when it
@@ -606,7 +610,9 @@ impl Health {
         }
         let due = cx.now + self.config.latency_interval;
         self.monitor_timer.set_if_unset(due);
-        self.ask_relay_again(cx.now, node);
+        for pair in self.relays_asked.iter().filter(|(_, relay)| *relay == node) {
+            self.relay_retries.set(*pair, cx.now);
+        }
     }
 
     fn on_down(&mut self, cx: &mut Context, node: NodeId, was_direct: bool) {
@@ -628,7 +634,8 @@ impl Health {
         } else {
             // The relay may be gone: another one forwards at once. But the other end may also close
             // each new connection, because it keeps a half-open one.
-            self.shorten_relay_pause(cx.now, node);
+            let end = self.shortest_pause_end(cx.now, node);
+            self.relay_pauses.set(node, end);
             self.try_relay(cx, node);
         }
     }
@@ -658,7 +665,6 @@ impl Health {
     fn stop_missing(&mut self, node: NodeId) {
         self.missing.stop(&node);
         self.early_relays.stop(&node);
-        self.relay_retries.stop(&node);
         self.untried.remove(&node);
         self.is_graph_changed |= self.unreachable.remove(&node);
     }
@@ -710,28 +716,26 @@ impl Health {
         }
     }
 
-    /// Ends the pause [`RELAY_PAUSE_MIN`] after the last dial of `node`, and returns that time.
-    fn shorten_relay_pause(&mut self, now: Time, node: NodeId) -> Time {
-        let Some(until) = self.relay_pauses.moment(&node) else {
-            return now;
-        };
-        let passed = (self.config.unreachable_after).saturating_sub(until.since(now));
-        let end = now + RELAY_PAUSE_MIN.saturating_sub(passed);
-        self.relay_pauses.set(node, end);
-        end
+    /// [`RELAY_PAUSE_MIN`] after the last dial of `node` through a relay, or now if that is over.
+    fn shortest_pause_end(&self, now: Time, node: NodeId) -> Time {
+        self.relay_pauses.moment(&node).map_or(now, |until| {
+            let passed = (self.config.unreachable_after).saturating_sub(until.since(now));
+            now + RELAY_PAUSE_MIN.saturating_sub(passed)
+        })
     }
 
-    /// A relay has reconnected. Asks it again for the members that still have no route: their
-    /// transport sessions could end before the next regular attempt. A dial that is under way gets
-    /// time to finish, because the two ends of three concurrent dials keep different connections.
-    fn ask_relay_again(&mut self, now: Time, relay: NodeId) {
-        let asked = self.relays_asked.iter().filter(|(_, it)| *it == relay);
-        for node in Vec::from_iter(asked.map(|(node, _)| *node)) {
-            if self.monitor.relay(node).is_none() {
-                self.relays_asked.remove(&(node, relay));
-                let due = self.shorten_relay_pause(now, node);
-                self.relay_retries.set(node, due);
-            }
+    /// A relay has reconnected. Asks it again for a member that still has no route: its transport
+    /// session could end before the next regular attempt. A dial that is under way gets time to
+    /// finish, because the two ends of three concurrent dials keep different connections.
+    fn ask_relay_again(&mut self, cx: &mut Context, node: NodeId, relay: NodeId) {
+        if self.monitor.relay(node).is_some() || cx.cluster.live_member(node).is_none() {
+            return;
+        }
+        let due = self.shortest_pause_end(cx.now, node);
+        if cx.now < due {
+            self.relay_retries.set((node, relay), due);
+        } else if self.relays_asked.remove(&(node, relay)) {
+            self.ask_relay(cx, node, relay);
         }
     }
 
@@ -747,7 +751,7 @@ impl Health {
     }
 
     /// The connected member with the fastest route to `node`, among those that reach it. One that
-    /// was asked already may have refused, so it comes last.
+    /// was asked already may have refused, so it comes last, after those that drain.
     fn relay_to(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<NodeId> {
         let members = cluster.membership;
         let reaches = |relay| !self.lists.get(&relay).is_some_and(|it| it.contains(&node));
@@ -758,7 +762,7 @@ impl Health {
             let there = self.links.latency(path.node, node);
             let is_asked = self.relays_asked.contains(&(node, path.node));
             let takes = u32::from(path.latency) + u32::from(there);
-            (is_asked, takes, path.node)
+            (is_asked, !path.forwards, takes, path.node)
         });
         best.map(|path| path.node)
     }
@@ -830,10 +834,8 @@ impl Health {
         while let Some(node) = self.early_relays.fire(cx.now) {
             self.on_early_relay_timer(cx, node);
         }
-        while let Some(node) = self.relay_retries.fire(cx.now) {
-            if cx.cluster.live_member(node).is_some() {
-                self.try_relay(cx, node);
-            }
+        while let Some((node, relay)) = self.relay_retries.fire(cx.now) {
+            self.ask_relay_again(cx, node, relay);
         }
         self.publish_list(cx);
         self.dial_again(cx);
