@@ -493,7 +493,7 @@ impl Control {
         self.pending.insert(key, proposal);
     }
 
-    /// Repeats the unanswered proposals to the leader.
+    /// Retransmits the unanswered proposals to the leader.
     ///
     /// While only older proposals are being answered, a proposal waits in a queue and is not lost,
     /// so its backoff does not advance (compare RFC 6298 §5.3). Otherwise the copies would keep

@@ -28,7 +28,7 @@
 //!
 //! 1. n1 sends entry 11, which is lost, and then entry 12 with `prev_index` 11.
 //! 2. n2 has no entry 11, so the log matching check fails. It answers `Conflict` at index 10.
-//! 3. n1 moves the next index back from 13 to 11, and sends entries 11 and 12 in one message.
+//! 3. n1 moves the next index back from 13 to 11, and retransmits entries 11 and 12 together.
 //! 4. n2 makes both durable and answers `Matched` 12. The match index is 12. With n1's own disk a
 //!    majority holds entry 12, so n1 commits it.
 

@@ -42,7 +42,9 @@
 //!
 //! The messages of membership, gossip, Raft and control belong to no session. They wait in the
 //! `Datagrams` of the link, and are lost with it. Without a connection they wait in the outbox of
-//! `node/links.rs`, for at most 1 s. The transport never retransmits them; their subsystem does.
+//! `node/links.rs`, for at most 1 s. The transport never retransmits them. Raft does so after
+//! `Progress::on_conflict`, control in `Control::forward_all`, and membership and gossip from a
+//! `RetransmitQueue`.
 //!
 //! # Example
 //!
