@@ -325,7 +325,9 @@ impl Node {
         }
         let others = self.others().await?;
         let last = decided.primary.map(|(node, _)| node);
-        let is_asynchronous = self.config.synchronous == Synchronous::Off;
+        let is_off = self.config.synchronous == Synchronous::Off;
+        // The last primary may have had another mode than this node.
+        let is_asynchronous = is_off && decided.synchronous.is_empty();
         let is_replaced = self.has_replaced_data(&decided).await;
         let has_all = last == Some(self.me) && self.server.has_data() && !is_replaced;
         let needed = match last {
@@ -403,8 +405,8 @@ impl Node {
         let Verdict::Promote(standbys, logged) = verdict else {
             return Ok(verdict);
         };
-        if is_asynchronous {
-            if lag <= self.config.lag_max.unwrap_or(1 << 20) {
+        if is_off {
+            if !is_asynchronous || lag <= self.config.lag_max.unwrap_or(1 << 20) {
                 return Ok(Verdict::Promote(BTreeSet::new(), BTreeSet::new()));
             }
             if let Some(last) = self.returned_primary(epoch).await {
@@ -775,13 +777,18 @@ impl Node {
             *synchronous = more;
             return Ok(());
         }
-        if logged.is_empty() && !fit.is_empty() && is_certain && has_names {
+        let names = BTreeSet::from_iter(synchronous.iter().map(NodeId::to_string));
+        if logged.is_empty()
+            && !fit.is_empty()
+            && is_certain
+            && has_names
+            && self.server.counted().await?.is_subset(&names)
+        {
             // Under steady writes, a distant standby never has the latest position.
             let position = earlier.unwrap_or(self.server.inspect().await?.position);
             sleep(POLL_INTERVAL).await;
             let there = self.server.standbys_at(position).await?;
-            let names = BTreeSet::from_iter(synchronous.iter().map(NodeId::to_string));
-            if !names.is_disjoint(&there) && self.server.counted().await?.is_subset(&names) {
+            if !names.is_disjoint(&there) {
                 self.log(epoch, logged, synchronous).await;
             } else {
                 *catch_up_to = Some(position);

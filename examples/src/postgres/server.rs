@@ -223,8 +223,20 @@ impl Server {
     }
 
     /// Rewinds and copies write beside the data, and the first one may come only after a failover.
+    /// A copy also moves `data` away and later deletes it, so it must hold nothing else.
     pub(crate) fn check_parent_directory(&self) -> Result<(), Failure> {
         let data = std::path::absolute(&self.config.data)?;
+        if std::path::absolute(&self.home)?.starts_with(&data) {
+            return Err("`data` must not contain the home of the node".into());
+        }
+        let entries = |it: &Path| fs::read_dir(it).into_iter().flatten().flatten();
+        let children = entries(&data).map(|it| it.path());
+        let mut below = children.flat_map(|it| entries(&it).map(|it| it.path()).chain([it]));
+        if !self.has_data()
+            && let Some(found) = below.find(|it| it.join("global/pg_control").exists())
+        {
+            return Err(format!("`data` is no database, but {} is one", found.display()).into());
+        }
         // The programs of PostgreSQL create missing directories.
         let parent = data.ancestors().skip(1).find(|it| it.exists());
         let parent = parent.ok_or("`data` has no parent directory")?;
@@ -1256,6 +1268,31 @@ mod tests {
         fs::set_permissions(&home, fs::Permissions::from_mode(0o500)).unwrap();
         let is_root = rustix::process::getuid().is_root();
         assert_eq!(server.check_parent_directory().is_ok(), is_root);
+    }
+
+    #[test]
+    fn data_must_not_contain_a_database_or_the_home() {
+        let top = tempfile::tempdir().unwrap();
+        let (home, global) = (
+            top.path().join("n/home"),
+            top.path().join("pg/15/main/global"),
+        );
+        fs::create_dir_all(&global).unwrap();
+        fs::write(global.join("pg_control"), "").unwrap();
+        for (data, is_ok) in [
+            ("pg/15/main", true),
+            ("pg/15", false),
+            ("pg", false),
+            ("n", false),
+        ] {
+            let config = format!(
+                "cluster = '127.0.0.1:1'\nseeds = []\nlisten = '127.0.0.1:2'\ndata = '{}'",
+                top.path().join(data).display()
+            );
+            let config = toml::from_str(&config).unwrap();
+            let server = Server::new(config, &home, NodeId(1), "shop".into());
+            assert_eq!(server.check_parent_directory().is_ok(), is_ok, "{data}");
+        }
     }
 
     #[test]
