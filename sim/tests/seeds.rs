@@ -326,6 +326,18 @@ fn relay_that_reconnects_is_asked_before_faster_ones() {
     );
 }
 
+/// Only n2 reaches both n1 and n3. Each of them has a faster relay that reconnects every 2 s.
+#[test]
+fn flapping_relay_without_a_route_does_not_keep_others_from_being_asked() {
+    let links = "n3 <-> n1; n3 <-> n4; n3 <-> n5; n3 <-> n6; n1 <-> n7; n1 <-> n8; n1 <-> n9";
+    notices(&format!(
+        "nodes 9\nconfig voter_management.target 0\nnetwork n2 latency 3ms\n\
+         at 15s reset {links}\nat 15000100us cut {links}\n\
+         every 2s from 17s to 28s reset n1 <-> n4; n3 <-> n7\n\
+         at 27500ms expect route n1 n3 relayed\nend at 28s"
+    ));
+}
+
 #[test]
 fn draining_node_relays_only_if_no_other_can() {
     notices(

@@ -634,7 +634,7 @@ impl Health {
         } else {
             // The relay may be gone: another one forwards at once. But the other end may also close
             // each new connection, because it keeps a half-open one.
-            let end = self.shortest_pause_end(cx.now, node);
+            let end = self.after_last_dial(cx.now, node, RELAY_PAUSE_MIN);
             self.relay_pauses.set(node, end);
             self.try_relay(cx, node);
         }
@@ -686,9 +686,18 @@ impl Health {
 
     // ---- Relays ----
 
+    /// How long a dial through a relay gets before another one begins beside it.
+    fn relay_dial_time(&self) -> Duration {
+        self.config.unreachable_after / EARLY_RELAY_DIVISOR
+    }
+
+    /// Whether `relay` has not published that it does not reach `node`.
+    fn may_reach(&self, relay: NodeId, node: NodeId) -> bool {
+        !self.lists.get(&relay).is_some_and(|it| it.contains(&node))
+    }
+
     fn schedule_early_relay(&mut self, now: Time, node: NodeId) {
-        let delay = self.config.unreachable_after / EARLY_RELAY_DIVISOR;
-        self.early_relays.set(node, now + delay);
+        self.early_relays.set(node, now + self.relay_dial_time());
     }
 
     /// Asks a relay that was not asked yet. A suspect gets none: the others do not reach it either.
@@ -716,11 +725,11 @@ impl Health {
         }
     }
 
-    /// [`RELAY_PAUSE_MIN`] after the last dial of `node` through a relay, or now if that is over.
-    fn shortest_pause_end(&self, now: Time, node: NodeId) -> Time {
+    /// `pause` after the last dial of `node` through a relay, or now if that is over.
+    fn after_last_dial(&self, now: Time, node: NodeId, pause: Duration) -> Time {
         self.relay_pauses.moment(&node).map_or(now, |until| {
             let passed = (self.config.unreachable_after).saturating_sub(until.since(now));
-            now + RELAY_PAUSE_MIN.saturating_sub(passed)
+            now + pause.saturating_sub(passed)
         })
     }
 
@@ -728,10 +737,12 @@ impl Health {
     /// session could end before the next regular attempt. A dial that is under way gets time to
     /// finish, because the two ends of three concurrent dials keep different connections.
     fn ask_relay_again(&mut self, cx: &mut Context, node: NodeId, relay: NodeId) {
-        if self.monitor.relay(node).is_some() || cx.cluster.live_member(node).is_none() {
+        let is_needed =
+            self.monitor.relay(node).is_none() && cx.cluster.live_member(node).is_some();
+        if !is_needed || !self.may_reach(relay, node) {
             return;
         }
-        let due = self.shortest_pause_end(cx.now, node);
+        let due = self.after_last_dial(cx.now, node, self.relay_dial_time());
         if cx.now < due {
             self.relay_retries.set((node, relay), due);
         } else if self.relays_asked.remove(&(node, relay)) {
@@ -754,7 +765,7 @@ impl Health {
     /// was asked already may have refused, so it comes last, after those that drain.
     fn relay_to(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<NodeId> {
         let members = cluster.membership;
-        let reaches = |relay| !self.lists.get(&relay).is_some_and(|it| it.contains(&node));
+        let reaches = |relay| self.may_reach(relay, node);
         let paths = self.monitor.paths(cluster).filter(|path| {
             path.node != node && members.live_address(path.node).is_some() && reaches(path.node)
         });
