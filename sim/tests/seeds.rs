@@ -339,6 +339,15 @@ fn flapping_relay_without_a_route_does_not_keep_others_from_being_asked() {
 }
 
 #[test]
+fn node_whose_removal_is_not_committed_yet_gets_no_vote() {
+    notices(
+        "nodes 4\nvoters 3\nconfig voter_management.target 0\nat 4s transfer leadership to n1\n\
+         at 5s disk n2 slow 50ms for 3s; disk n3 slow 50ms for 3s\n\
+         at 6s ask n1 remove-node n4\nat 6010ms ask n1 add-voter n4\nexpect refused\nend at 9s",
+    );
+}
+
+#[test]
 fn draining_node_relays_only_if_no_other_can() {
     notices(
         "nodes 4\nnetwork n1 <-> n3 latency 3ms\nnetwork n4 <-> n3 latency 3ms\n\

@@ -329,8 +329,11 @@ impl Node {
                 Some(Refused::Superseded)
             }
             Command::ChangeVoters(change) | Command::ForceVoters(change) => {
-                let mut added = change.add.iter().copied();
-                let removed = added.find(|node| state.removed().contains_key(node));
+                let unapplied = self.unapplied_removals();
+                let removed = change.add.iter().copied().find(|node| {
+                    state.removed().contains_key(node)
+                        || matches!(unapplied.get(node), Some(Some(_)))
+                });
                 removed.map(|node| Refused::AddsRemoved { node })
             }
             Command::RemoveNode { node } => {
