@@ -458,10 +458,12 @@ impl Gossip {
         }
     }
 
-    /// Asks a node for all of its state: the copy received from other nodes may be forged.
+    /// Asks a node for all of its state: the copy received from other nodes may be forged. First
+    /// names the copy's version, so that the node refutes one that it has not reached.
     fn verify(&mut self, node: NodeId) {
         let held = self.states.get(&node).filter(|_| self.is_started);
-        if let Some(owner) = held.map(|it| it.owner) {
+        if let Some((owner, version)) = held.map(|it| (it.owner, it.version)) {
+            self.send_versions(node, [(owner, version)].into());
             self.send_versions(node, [(owner, 0)].into());
         }
     }

@@ -616,6 +616,24 @@ fn forged_state_is_dropped_once_its_owner_is_connected() {
 }
 
 #[test]
+fn forged_version_that_its_owner_has_not_reached_is_dropped_once_they_are_connected() {
+    for has_written in [false, true] {
+        let mut cluster = Cluster::of(3);
+        if has_written {
+            assert_eq!(cluster.set(2, "zone", "west"), Ok(1));
+        }
+        cluster.run(ROUND);
+        let forged = update(peer(2, 1), 2, "load", "high");
+        cluster.receive(1, 3, updates([forged].into()));
+        cluster.queue.clear();
+        cluster.connect();
+        cluster.input(NodeId(1), Input::Connected(NodeId(2)));
+        cluster.settle();
+        assert_eq!(cluster.read(1, 2, "load"), None, "{has_written}");
+    }
+}
+
+#[test]
 fn lies_that_add_up_to_a_distant_version_end_at_a_comparison_with_the_owner() {
     let mut cluster = Cluster::of(3);
     assert_eq!(cluster.set(2, "load", "low"), Ok(1));
