@@ -140,7 +140,10 @@ impl State {
     /// Applies the command at `index`.
     pub fn apply(&mut self, index: LogIndex, envelope: &Envelope) -> Applied {
         self.applied = index;
-        if let Some(applied) = self.repeated(envelope) {
+        // No proposer waits for a recovery, and a member may have used its client id.
+        if let Some(applied) = self.repeated(envelope)
+            && !matches!(envelope.command, Command::Recover { .. })
+        {
             return applied;
         }
         let outcome = self.execute(index, &envelope.command);
@@ -655,6 +658,16 @@ mod tests {
         assert!(log.append(grant(peer(1, 1), 0)).is_ok());
         log.state.registers.entry("k".into()).or_default().version = version;
         assert_eq!(log.append(write(1, b"a")), Ok(Effect::Written { version }));
+    }
+
+    #[test]
+    fn recovery_takes_effect_although_a_member_has_used_its_client_id() {
+        let (mut state, generation) = (State::default(), Generation(7));
+        for (index, command) in (1..).zip([Command::Barrier, Command::Recover { generation }]) {
+            let envelope = Envelope::shared((ClientId(7), RequestId(1)), command);
+            state.apply(LogIndex(index), &envelope);
+        }
+        assert_eq!(state.generation(), generation);
     }
 
     #[test]
