@@ -602,6 +602,33 @@ fn start_from_a_snapshot_does_not_report_the_own_removal() {
 }
 
 #[test]
+fn snapshot_does_not_reject_a_removed_node_that_it_names_as_voter() {
+    let mut cluster = formed_cluster(3, 2);
+    cluster.run_until(10_000, "all know each other", all_alive);
+    cluster.cut_off([5]);
+    // In a pause, the removed n4 keeps its vote.
+    let (node, lasts) = (NodeId(4), std::time::Duration::from_secs(600));
+    for command in [
+        control::Command::Placement(control::PlacementCommand::Pause { lasts }),
+        control::Command::ChangeVoters(VoterChange::add(node)),
+        control::Command::RemoveNode { node },
+    ] {
+        apply(&mut cluster, command);
+    }
+    let leader = cluster.node(1).view().status().leader.expect("elected").0;
+    // The log is kept back to the previous snapshot.
+    for _ in 0..2 {
+        apply(&mut cluster, control::Command::Barrier);
+        assert!(ask(&mut cluster, leader, Command::Backup { offset: 0 }).is_ok());
+    }
+    cluster.cut_off([]);
+    cluster.run_until(20_000, "n5 has caught up", |c| has_caught_up(c, 5));
+    let raft = cluster.node(5).view().raft();
+    assert!(raft.voters().contains(node) && raft.stats().snapshots_installed == 1);
+    assert_eq!(reported_removals(&cluster, 5), [0; 0]);
+}
+
+#[test]
 fn node_that_missed_the_admission_of_the_leader_catches_up() {
     let mut cluster = formed_cluster(3, 2);
     let node = NodeId(5);

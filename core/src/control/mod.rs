@@ -190,7 +190,7 @@ pub enum Output {
         /// The command.
         command: MachineCommand,
     },
-    /// The set of removed nodes has changed.
+    /// An entry has changed the set of removed nodes.
     RemovedChanged,
     /// This feature level is in force from here on.
     LevelRaised(Level),
@@ -307,8 +307,15 @@ impl Control {
                 self.on_not_appended(envelope.key());
             }
             Input::Refused { envelope, refused } => {
-                self.on_not_appended(envelope.key());
-                self.answer(envelope.key(), not_appended(refused), out);
+                let (key, applied) = (envelope.key(), not_appended(refused));
+                match self.forwarded.remove(&key) {
+                    // The reason may be its proposer, so it does not end an own proposal.
+                    Some((to, _)) if to != self.me => self.send_answer(to, key, applied, out),
+                    Some(_) | None => {
+                        self.on_not_appended(key);
+                        self.on_leader_answer(key, applied, out);
+                    }
+                }
             }
             Input::Leader(leader) => self.on_leader(now, leader, out),
             Input::Connected(node) => self.on_connected(now, node, out),
@@ -557,8 +564,9 @@ impl Control {
         }
         let key = envelope.key();
         if let Some(applied) = self.state.repeated(&envelope) {
-            self.forwarded.insert(key, (proposer, envelope));
-            return self.answer(key, applied, out);
+            self.forwarded.remove(&key);
+            self.send_answer(proposer, key, applied.clone(), out);
+            return self.on_leader_answer(key, applied, out);
         }
         // A repetition while the first is still in flight must not be appended again. The answer
         // goes to the first node alone: another one may have asked for something else.
@@ -677,9 +685,6 @@ impl Control {
                 out.push(Output::RoleChanged { role, state });
             }
         }
-        if before.removed() != self.state.removed() {
-            out.push(Output::RemovedChanged);
-        }
         if before.placement() != self.state.placement() {
             out.push(Output::PlacementChanged);
         }
@@ -705,14 +710,6 @@ impl Control {
                 self.end(key, ProposalResult::Applied(applied), out);
             }
         }
-    }
-
-    /// Answers all waiting proposers, here and on other nodes.
-    fn answer(&mut self, key: Key, applied: Applied, out: &mut Vec<Output>) {
-        if let Some((to, _)) = self.forwarded.remove(&key) {
-            self.send_answer(to, key, applied.clone(), out);
-        }
-        self.on_leader_answer(key, applied, out);
     }
 
     /// Answers the node that forwarded a proposal.
@@ -1278,6 +1275,26 @@ mod tests {
         step(&mut control, 3, Input::Leader(None));
         let out = step(&mut control, 4, answer(OTHER.0));
         assert_eq!(out, [reply(1, passed(3))]);
+    }
+
+    #[test]
+    fn refusal_of_a_forwarded_proposal_does_not_end_the_own_one_of_the_same_number() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        step(&mut control, 0, propose(1, 1));
+        let envelope = Arc::new(envelope(1));
+        step(&mut control, 0, Input::NotAppended(envelope.clone()));
+        let forward = Forward {
+            envelope: envelope.clone(),
+        };
+        let (from, message) = (OTHER, Message::Forward(forward));
+        step(&mut control, 1, Input::Received { from, message });
+        let refused = Refused::NeedsVoter { leader: ME };
+        let out = step(&mut control, 1, Input::Refused { envelope, refused });
+        let is_for_other = matches!(out[..], [Output::Send { to: OTHER, .. }]);
+        assert!(is_for_other, "{out:?}");
+        let out = step(&mut control, 100, Input::Tick);
+        assert_eq!(out, [append(self::envelope(1), ME)]);
     }
 
     #[test]

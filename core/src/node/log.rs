@@ -105,7 +105,7 @@ impl Node {
         self.restore_machines(index, machines);
         next.push(control::Input::Restored(state.into()).into());
         next.push(Work::Raft(raft::Input::Install(received)));
-        // The snapshot may cover the entry that a removal waits for.
+        // Only now does Raft know which of the snapshot's removed nodes still vote.
         next.push(Work::UpdateRemoved);
     }
 
