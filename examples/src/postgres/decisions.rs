@@ -15,6 +15,8 @@ pub(crate) struct Decisions {
     /// primary has at least as much as every one of them. With none, only the last primary has it
     /// all.
     pub(crate) synchronous: BTreeSet<NodeId>,
+    /// The last primary has `synchronous = "off"`, so a standby that lacks rows may replace it.
+    pub(crate) is_asynchronous: bool,
     /// The latest checkpoint that the last primary has reported. Data without it is not the data
     /// that this node had.
     pub(crate) checkpoint: Option<Checkpoint>,
@@ -73,8 +75,9 @@ pub(crate) enum Order {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Decision {
-    /// By the holder of the role, which then accepts writes.
-    Promoted(NodeId, Epoch, BTreeSet<NodeId>),
+    /// By the holder of the role, which then accepts writes. It names its synchronous standbys,
+    /// unless it has `synchronous = "off"`.
+    Promoted(NodeId, Epoch, Option<BTreeSet<NodeId>>),
     /// By the primary.
     Synchronous(BTreeSet<NodeId>),
     /// By the primary.
@@ -103,7 +106,8 @@ impl StateMachine for Decisions {
                     (self.checkpoint, self.replayed) = (None, BTreeMap::new());
                 }
                 self.primary = Some((node, epoch));
-                self.synchronous = synchronous;
+                self.is_asynchronous = synchronous.is_none();
+                self.synchronous = synchronous.unwrap_or_default();
             }
             Decision::Synchronous(nodes) => self.synchronous = nodes,
             Decision::Checkpoint(checkpoint) => {
@@ -120,7 +124,7 @@ impl StateMachine for Decisions {
             Decision::AcceptLoss(node, epoch) => {
                 // Another node may have been promoted in the meantime.
                 if self.epoch() <= epoch {
-                    self.primary = Some((node, epoch));
+                    (self.primary, self.is_asynchronous) = (Some((node, epoch)), false);
                     (self.synchronous, self.checkpoint) = (BTreeSet::new(), None);
                     (self.replayed, self.system) = (BTreeMap::new(), None);
                 }
@@ -150,7 +154,7 @@ mod tests {
             [(7, 499), (7, 500), (8, 900)]
                 .map(|(system, at)| decisions.is_intact(standby, system, at))
         };
-        let promoted = |node, epoch| Decision::Promoted(NodeId(node), Epoch(epoch), [].into());
+        let promoted = |node, epoch| Decision::Promoted(NodeId(node), Epoch(epoch), None);
         let (system, position) = (7, 100);
         assert_eq!(after(promoted(1, 5)), [true; 3]);
         after(Decision::Checkpoint(Checkpoint { system, position }));
@@ -177,11 +181,12 @@ mod tests {
             apply_to(&mut decisions, command);
             decisions.primary
         };
-        apply(Decision::Promoted(NodeId(1), Epoch(5), BTreeSet::new()));
+        apply(Decision::Promoted(NodeId(1), Epoch(5), None));
         let seen = |epoch| Decision::AcceptLoss(NodeId(2), Epoch(epoch));
         assert_eq!(apply(seen(4)), Some((NodeId(1), Epoch(5))));
         assert_eq!(apply(seen(5)), Some((NodeId(2), Epoch(5))));
         let after_recovery = apply(seen(1 << 50));
         assert_eq!(after_recovery, Some((NodeId(2), Epoch(1 << 50))));
+        assert!(!decisions.is_asynchronous, "no standby may replace it");
     }
 }

@@ -20,7 +20,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::config::{Config, Synchronous, Tags};
+use crate::config::{Config, Tags};
 use crate::decisions::{Decision, Decisions, Order};
 use crate::server::{POLL_INTERVAL, Remote, Server, ServerStatus};
 use crate::{Failure, is_final};
@@ -612,7 +612,7 @@ impl Node {
             && votes
             && !self.has_confirmed.load(Ordering::SeqCst)
             && let Some(last) = last
-            && self.config.synchronous != Synchronous::Off
+            && !self.decided().is_asynchronous
             && self.both_refuse(last.address, primary.server, state).await
         {
             log!("{} has stopped: nothing answers there", last.node);

@@ -225,7 +225,8 @@ impl Node {
         }
         self.wait_for(&synchronous).await?;
         let (node, epoch) = (self.me, held.epoch());
-        let promoted = Decision::Promoted(node, epoch, logged.clone());
+        let standbys = (self.config.synchronous != Synchronous::Off).then(|| logged.clone());
+        let promoted = Decision::Promoted(node, epoch, standbys);
         self.decide(epoch, promoted).await?;
         let until = self.until(held).ok_or("the role is lost already")?;
         self.is_primary.store(true, Ordering::SeqCst);
@@ -325,9 +326,7 @@ impl Node {
         }
         let others = self.others().await?;
         let last = decided.primary.map(|(node, _)| node);
-        let is_off = self.config.synchronous == Synchronous::Off;
-        // The last primary may have had another mode than this node.
-        let is_asynchronous = is_off && decided.synchronous.is_empty();
+        let is_asynchronous = decided.is_asynchronous;
         let is_replaced = self.has_replaced_data(&decided).await;
         let has_all = last == Some(self.me) && self.server.has_data() && !is_replaced;
         let needed = match last {
@@ -402,13 +401,10 @@ impl Node {
                 lag,
             )
         };
-        let Verdict::Promote(standbys, logged) = verdict else {
+        let Verdict::Promote(..) = verdict else {
             return Ok(verdict);
         };
-        if is_off {
-            if !is_asynchronous || lag <= self.config.lag_max.unwrap_or(1 << 20) {
-                return Ok(Verdict::Promote(BTreeSet::new(), BTreeSet::new()));
-            }
+        if is_asynchronous && lag > self.config.lag_max.unwrap_or(1 << 20) {
             if let Some(last) = self.returned_primary(epoch).await {
                 return Ok(Verdict::HandOver(last));
             }
@@ -416,7 +412,10 @@ impl Node {
                 "it lacks {lag} bytes of the last primary"
             )));
         }
-        Ok(Verdict::Promote(standbys, logged))
+        Ok(match self.config.synchronous {
+            Synchronous::Off => Verdict::Promote(BTreeSet::new(), BTreeSet::new()),
+            Synchronous::On | Synchronous::Strict => verdict,
+        })
     }
 
     /// The positions of the other nodes, once the required ones have answered or no more will.
@@ -582,9 +581,9 @@ impl Node {
         {
             statuses.retain(|it| streaming.contains(&it.node.to_string()));
         }
+        let is_asynchronous = self.decided().is_asynchronous;
         let fit = statuses.iter().filter(|it| {
             let is_wanted = wanted.is_none_or(|wanted| wanted == it.node);
-            let is_asynchronous = self.config.synchronous == Synchronous::Off;
             let is_safe = is_asynchronous || synchronous.contains(&it.node);
             let is_up = matches!(it.state, State::Streaming | State::Running);
             is_wanted && is_safe && is_up && it.node != primary && it.tags.priority() > 0

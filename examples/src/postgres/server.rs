@@ -229,14 +229,6 @@ impl Server {
         if std::path::absolute(&self.home)?.starts_with(&data) {
             return Err("`data` must not contain the home of the node".into());
         }
-        let entries = |it: &Path| fs::read_dir(it).into_iter().flatten().flatten();
-        let children = entries(&data).map(|it| it.path());
-        let mut below = children.flat_map(|it| entries(&it).map(|it| it.path()).chain([it]));
-        if !self.has_data()
-            && let Some(found) = below.find(|it| it.join("global/pg_control").exists())
-        {
-            return Err(format!("`data` is no database, but {} is one", found.display()).into());
-        }
         // The programs of PostgreSQL create missing directories.
         let parent = data.ancestors().skip(1).find(|it| it.exists());
         let parent = parent.ok_or("`data` has no parent directory")?;
@@ -244,6 +236,14 @@ impl Server {
         // Not an error: a subvolume of Btrfs looks the same, and can be renamed.
         if data.exists() && device(&data)? != device(parent)? {
             log!("`data` seems to be a mount point, which no copy can replace: use a subdirectory");
+        }
+        let mut entries = fs::read_dir(&data).into_iter().flatten().flatten();
+        if !self.has_data()
+            && !self.is_partial()
+            && let Some(found) = entries.find(|it| !it.path().is_symlink())
+        {
+            let found = found.path();
+            return Err(format!("`data` is no database, but holds {}", found.display()).into());
         }
         let name = parent.display();
         access(parent, Access::WRITE_OK | Access::EXEC_OK)
@@ -1271,7 +1271,7 @@ mod tests {
     }
 
     #[test]
-    fn data_must_not_contain_a_database_or_the_home() {
+    fn data_must_not_contain_other_files_or_the_home() {
         let top = tempfile::tempdir().unwrap();
         let (home, global) = (
             top.path().join("n/home"),
@@ -1279,8 +1279,17 @@ mod tests {
         );
         fs::create_dir_all(&global).unwrap();
         fs::write(global.join("pg_control"), "").unwrap();
+        fs::write(global.with_file_name("PG_VERSION"), "").unwrap();
+        for name in ["archive", "links"] {
+            fs::create_dir(top.path().join(name)).unwrap();
+        }
+        fs::write(top.path().join("archive/base.tar"), "").unwrap();
+        symlink("../a.conf", top.path().join("links/a.conf")).unwrap();
         for (data, is_ok) in [
             ("pg/15/main", true),
+            ("new", true),
+            ("links", true),
+            ("archive", false),
             ("pg/15", false),
             ("pg", false),
             ("n", false),
