@@ -15,7 +15,8 @@ pub(crate) struct Decisions {
     /// primary has at least as much as every one of them. With none, only the last primary has it
     /// all.
     pub(crate) synchronous: BTreeSet<NodeId>,
-    /// The last primary has `synchronous = "off"`, so a standby that lacks rows may replace it.
+    /// The last primary has `synchronous = "off"`, and a standby has got all rows from before that.
+    /// So a standby that lacks rows may replace it.
     pub(crate) is_asynchronous: bool,
     /// The latest checkpoint that the last primary has reported. Data without it is not the data
     /// that this node had.
@@ -81,6 +82,8 @@ pub(crate) enum Decision {
     /// By the primary.
     Synchronous(BTreeSet<NodeId>),
     /// By the primary.
+    Asynchronous,
+    /// By the primary.
     Checkpoint(Checkpoint),
     Order(NodeId, Order),
     /// By the node that had the order, or by the one that gave it if that node is dead.
@@ -106,10 +109,11 @@ impl StateMachine for Decisions {
                     (self.checkpoint, self.replayed) = (None, BTreeMap::new());
                 }
                 self.primary = Some((node, epoch));
-                self.is_asynchronous = synchronous.is_none();
+                self.is_asynchronous &= synchronous.is_none();
                 self.synchronous = synchronous.unwrap_or_default();
             }
             Decision::Synchronous(nodes) => self.synchronous = nodes,
+            Decision::Asynchronous => self.is_asynchronous = true,
             Decision::Checkpoint(checkpoint) => {
                 (self.checkpoint, self.system) = (Some(checkpoint), Some(checkpoint.system));
             }
@@ -187,6 +191,22 @@ mod tests {
         assert_eq!(apply(seen(5)), Some((NodeId(2), Epoch(5))));
         let after_recovery = apply(seen(1 << 50));
         assert_eq!(after_recovery, Some((NodeId(2), Epoch(1 << 50))));
-        assert!(!decisions.is_asynchronous, "no standby may replace it");
+    }
+
+    #[test]
+    fn promotion_alone_never_allows_a_loss() {
+        let promoted = |standbys| Decision::Promoted(NodeId(1), Epoch(1), standbys);
+        let mut decisions = Decisions::default();
+        for (command, is_asynchronous) in [
+            (promoted(None), false),
+            (Decision::Asynchronous, true),
+            (promoted(None), true),
+            (promoted(Some(BTreeSet::new())), false),
+            (Decision::Asynchronous, true),
+            (Decision::AcceptLoss(NodeId(2), Epoch(1)), false),
+        ] {
+            apply_to(&mut decisions, command);
+            assert_eq!(decisions.is_asynchronous, is_asynchronous);
+        }
     }
 }

@@ -612,7 +612,7 @@ impl Node {
             && votes
             && !self.has_confirmed.load(Ordering::SeqCst)
             && let Some(last) = last
-            && !self.decided().is_asynchronous
+            && !self.decided().synchronous.is_empty()
             && self.both_refuse(last.address, primary.server, state).await
         {
             log!("{} has stopped: nothing answers there", last.node);

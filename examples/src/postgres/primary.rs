@@ -723,6 +723,13 @@ impl Node {
             self.decide(epoch, checkpoint).await?;
         }
         if self.config.synchronous == Synchronous::Off {
+            // Earlier commits may have been synchronous, so a standby must have them first.
+            if !self.decided().is_asynchronous {
+                let position = *catch_up_to.insert(earlier.unwrap_or(server.position));
+                if !self.server.standbys_at(position).await?.is_empty() {
+                    self.decide(epoch, Decision::Asynchronous).await?;
+                }
+            }
             // A late question of an earlier holder may have made commits wait.
             return self.wait_for(synchronous).await;
         }

@@ -237,12 +237,12 @@ impl Server {
         if data.exists() && device(&data)? != device(parent)? {
             log!("`data` seems to be a mount point, which no copy can replace: use a subdirectory");
         }
-        let mut entries = fs::read_dir(&data).into_iter().flatten().flatten();
+        let entries = fs::read_dir(&data).into_iter().flatten().flatten();
+        let is_kept = |it: &PathBuf| it.is_symlink() && it.extension() == Some("conf".as_ref());
         if !self.has_data()
             && !self.is_partial()
-            && let Some(found) = entries.find(|it| !it.path().is_symlink())
+            && let Some(found) = entries.map(|it| it.path()).find(|it| !is_kept(it))
         {
-            let found = found.path();
             return Err(format!("`data` is no database, but holds {}", found.display()).into());
         }
         let name = parent.display();
@@ -1280,15 +1280,17 @@ mod tests {
         fs::create_dir_all(&global).unwrap();
         fs::write(global.join("pg_control"), "").unwrap();
         fs::write(global.with_file_name("PG_VERSION"), "").unwrap();
-        for name in ["archive", "links"] {
+        for name in ["archive", "links", "linked"] {
             fs::create_dir(top.path().join(name)).unwrap();
         }
         fs::write(top.path().join("archive/base.tar"), "").unwrap();
         symlink("../a.conf", top.path().join("links/a.conf")).unwrap();
+        symlink("../pg/15/main", top.path().join("linked/main")).unwrap();
         for (data, is_ok) in [
             ("pg/15/main", true),
             ("new", true),
             ("links", true),
+            ("linked", false),
             ("archive", false),
             ("pg/15", false),
             ("pg", false),
