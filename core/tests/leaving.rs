@@ -213,6 +213,21 @@ fn leave_keeps_the_quorum_if_a_disk_has_failed_while_the_log_was_idle() {
 }
 
 #[test]
+fn leave_keeps_the_quorum_if_a_disk_has_failed_soon_after_the_last_write() {
+    let mut cluster = formed_cluster(3, 3, 1);
+    let leader = cluster.leader().expect("gathered");
+    let (broken, leaver) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.run_for(5_000);
+    assert_commits(&mut cluster, leader);
+    cluster.run_for(10);
+    cluster.hang_disk(broken);
+    cluster.run_for(500);
+    cluster.command(leaver, Command::Leave);
+    cluster.run_for(6_000);
+    assert_commits(&mut cluster, leader);
+}
+
+#[test]
 fn leave_keeps_the_quorum_if_one_of_five_voters_is_dead_and_a_disk_has_failed() {
     let mut cluster = formed_cluster(5, 5, 1);
     let leader = cluster.leader().expect("gathered");

@@ -49,9 +49,6 @@ use crate::voters::{ChangeRefused, VoterChange, Voters};
 /// Uncommitted ones do not count: under load the voters lack thousands of them, too.
 const LAG_MAX: u64 = 256;
 
-/// An entry is recent for this many maximal election timeouts (I7).
-const RECENT_TIMEOUTS: u32 = 10;
-
 /// A rejected change is proposed again within this time, however the cluster is configured.
 const RETRY_MAX: Duration = FORWARD_INTERVAL_MAX.saturating_mul(2);
 
@@ -182,28 +179,27 @@ impl Raft {
         if only_adds && new.now().len() > 2 && new.except(self.me).all(answers) {
             return true;
         }
-        let (index, until) = state.disk_test;
-        if now >= until {
+        let stored = state.reached(new, (self.me, state.matched), |it| it.matched);
+        let is_stored = |(index, until): (LogIndex, Time)| now < until && index <= stored;
+        if is_stored(state.recent_entry) || is_stored(state.disk_test) {
+            (state.recent_entry.1, state.disk_test.1) = (now, now);
+            return true;
+        }
+        if now >= state.disk_test.1 {
             state.disk_test = (self.log.last_index().next(), now + RETRY_MAX);
             self.append_own(now, Payload::default(), None);
             self.stream_to_all();
-            return false;
         }
-        let has_passed = state.reached(new, (self.me, state.matched), |it| it.matched) >= index;
-        if has_passed {
-            state.disk_test.1 = now;
-        }
-        has_passed
+        false
     }
 
-    /// This leader has appended an entry. It becomes the recent entry that tests the voters' disks
-    /// (I7), if the previous one has expired.
-    pub(super) fn renew_disk_test(&mut self, now: Time, index: LogIndex) {
+    /// This leader has appended an entry. If the previous recent entry has expired (I7), this one
+    /// takes its place for an election timeout.
+    pub(super) fn renew_recent_entry(&mut self, now: Time, index: LogIndex) {
         if let RaftState::Leader(state) = &mut self.state
-            && now >= state.disk_test.1
+            && now >= state.recent_entry.1
         {
-            let until = now + self.config.election_timeout_max * RECENT_TIMEOUTS;
-            state.disk_test = (index, until);
+            state.recent_entry = (index, now + self.config.election_timeout_max);
         }
     }
 

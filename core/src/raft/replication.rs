@@ -87,6 +87,8 @@ pub(super) struct LeaderState {
     /// The value of `matched` when the leader's disk last stalled.
     pub(super) stalled_at: Option<LogIndex>,
     /// A recent entry, which shows whose disks work, and until when it counts as recent.
+    pub(super) recent_entry: (LogIndex, Time),
+    /// The same for an entry that a change of the voters has appended, and waits for.
     pub(super) disk_test: (LogIndex, Time),
     /// The last two samples of the commit index, `election_timeout_min` apart, oldest first.
     commit_samples: [Option<LogIndex>; 2],
@@ -557,7 +559,7 @@ impl Raft {
             next = entries.last().map_or(last, |entry| entry.index).next();
             self.persist(Record::Append { entries });
         }
-        self.renew_disk_test(now, from);
+        self.renew_recent_entry(now, from);
         if self.log.voters_at_end().0 >= from {
             self.adopt_voters(now);
         }

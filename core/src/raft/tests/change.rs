@@ -34,6 +34,12 @@ fn elected(voters: u64, learners: u64, seed: u64) -> (Cluster, NodeId) {
     (cluster, leader)
 }
 
+/// Without one, a change that takes a vote away first tests the disks, and must be repeated.
+fn store_recent_entry(cluster: &mut Cluster, leader: NodeId) {
+    cluster.propose(leader, 2);
+    cluster.run(20 * MS);
+}
+
 fn votes_in(cluster: &Cluster, node: NodeId) -> Voters {
     cluster.raft(node).voters().clone()
 }
@@ -212,6 +218,7 @@ fn voters_without_a_reachable_majority_are_refused_unless_forced() {
     let refused = &cluster.nodes[&leader].changes_refused;
     assert_eq!(refused[..], [ChangeRefused::NoMajority]);
     assert!(!votes_in(&cluster, leader).is_joint());
+    store_recent_entry(&mut cluster, leader);
     change(&mut cluster, leader, VoterChange::remove(away), 8);
     cluster.run(100 * MS);
     let both = BTreeSet::from([leader, near]);
@@ -454,6 +461,7 @@ fn change_that_needs_a_voter_whose_connection_has_just_broken_waits_for_its_answ
     assert!(!votes_in(&cluster, leader).is_joint());
     assert_eq!(cluster.nodes[&leader].rejected, 1);
     cluster.run(100 * MS);
+    store_recent_entry(&mut cluster, leader);
     change(&mut cluster, leader, VoterChange::remove(near), 7);
     assert!(votes_in(&cluster, leader).is_joint());
 }

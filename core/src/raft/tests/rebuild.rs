@@ -279,6 +279,10 @@ fn learner_is_promoted_only_when_the_end_of_its_rebuild_is_durable() {
         let refused = &cluster.nodes[&leader].changes_refused;
         assert_eq!(*refused, [ChangeRefused::Behind(learner)]);
         cluster.sync(learner);
+        // The second voter must also have stored a recent entry.
+        cluster.nodes.get_mut(&learner).unwrap().disk = Disk::Within(Duration::ZERO);
+        cluster.run(300 * MS);
+        cluster.propose(leader, 2);
         assert!(promote(&mut cluster), "had_log: {had_log}");
     }
 }
