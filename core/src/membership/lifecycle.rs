@@ -378,11 +378,13 @@ impl Membership {
             self.rejoin.set_alias(address, Some(peer.node));
             return;
         }
+        let may_lose_ping = self.connected.is_up(peer) && self.prober.awaits(peer.node);
         self.connected.up(peer, address);
         self.prober.on_link_up(peer);
         self.on_contact(now, peer.node);
-        if self.is_running() && self.config.lifeguard.buddy && self.suspicions.is_held(peer.node) {
-            // The accusation or its refutation may have been lost with an earlier connection.
+        let is_accused = self.config.lifeguard.buddy && self.suspicions.is_held(peer.node);
+        if self.is_running() && (is_accused || may_lose_ping) {
+            // The last ping or its answer may have been lost with an earlier connection.
             self.re_probe(peer.node);
         }
         if dialed {

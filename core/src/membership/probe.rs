@@ -105,6 +105,13 @@ impl Prober {
         Some(now.since(left))
     }
 
+    /// Whether the outstanding probe is of this node.
+    pub(super) fn awaits(&self, node: NodeId) -> bool {
+        self.outstanding
+            .as_ref()
+            .is_some_and(|it| it.target == node)
+    }
+
     /// The machine of a member accepts connections.
     pub(super) fn on_link_up(&mut self, peer: Peer) {
         self.refused.remove(&peer);

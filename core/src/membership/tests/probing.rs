@@ -53,6 +53,21 @@ fn answer_to_a_later_ping_ends_a_probe() {
 }
 
 #[test]
+fn probe_is_repeated_over_a_connection_that_replaces_another() {
+    let mut machine = knowing(&[2]);
+    let began = play(&mut machine, Time::from_millis(1_000))[0].0;
+    let up = Input::LinkUp {
+        peer: machine.member(NodeId(2)).unwrap().peer(),
+        address: address(2),
+        dialed: false,
+    };
+    let first = sent(&step(&mut machine, began, up.clone()));
+    assert_eq!(first, [], "the ping has waited for this connection");
+    let second = sent(&step(&mut machine, began, up));
+    assert!(matches!(second[..], [(2, Message::Ping(_))]), "{second:?}");
+}
+
+#[test]
 fn nack_of_a_member_that_was_not_asked_does_not_end_a_probe() {
     let mut machine = knowing(&[2, 3]);
     let pinged = play(&mut machine, Time::from_millis(1_000));
