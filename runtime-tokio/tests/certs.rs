@@ -82,6 +82,21 @@ fn certs_renew_keeps_names_and_keys() {
     assert!(new.valid_until >= old.valid_until + ten_days);
 }
 
+#[cfg(unix)]
+#[test]
+fn certs_renew_keeps_the_owner_and_mode_of_a_certificate() {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("n1/node.pem");
+    succeeds("new --cluster demo --nodes 1", directory.path());
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).expect("it is ours");
+    let _needs_root = chown(&file, Some(65_534), Some(65_534));
+    let access = || fs::metadata(&file).map(|it| (it.uid(), it.gid(), it.mode()));
+    let before = access().expect("it is there");
+    succeeds("renew", directory.path());
+    assert_eq!(access().ok(), Some(before));
+}
+
 #[test]
 fn certs_show_lists_replaced_certificates_until_they_expire() {
     let directory = tempfile::tempdir().expect("a directory");

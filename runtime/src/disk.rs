@@ -484,6 +484,10 @@ impl Drop for Files {
 impl Files {
     fn open(directory: PathBuf) -> io::Result<Files> {
         let is_new_directory = !directory.exists();
+        if is_new_directory && let Ok(target) = directory.read_link() {
+            let text = format!("it is a link to {}, which is missing", target.display());
+            return Err(io::Error::other(text));
+        }
         private::create_directory(&directory)?;
         if is_new_directory && let Some(parent) = directory.parent() {
             sync(open_directory(parent)?.as_ref())?;
@@ -741,6 +745,16 @@ mod tests {
         assert!(open().is_err());
         drop(files);
         assert!(open().is_ok());
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn link_to_a_volume_that_is_not_mounted_is_named() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let data = directory.path().join("data");
+        std::os::unix::fs::symlink("volume/log", &data).expect("room");
+        let error = Files::open(data).expect_err("it leads nowhere").to_string();
+        assert!(error.contains("volume/log"), "{error}");
     }
 
     #[test]

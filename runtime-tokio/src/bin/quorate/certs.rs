@@ -22,6 +22,7 @@ use std::error::Error;
 use std::fmt::Write as _;
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -126,7 +127,7 @@ fn new(out: &Path, cluster: &ClusterId, nodes: u64, days: u32) -> Result<String>
         return Err(format!(
             "{out} has a CA already, and it stays: nodes trust no other. `quorate certs add n4 \
              --out {out}` makes certificates for further nodes; for another cluster, name another \
-             directory"
+             directory. If `certs new` was interrupted here, delete this one"
         )
         .into());
     }
@@ -212,7 +213,7 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     let signed: Vec<_> = holders.iter().map(sign).collect::<Result<_>>()?;
     let (mut renewed, mut notes) = (Vec::new(), String::new());
     for (home, serial, certificate) in signed {
-        let (file, next) = (home.join(CERTIFICATE_FILE), home.join("node.pem.new"));
+        let file = home.join(CERTIFICATE_FILE);
         if let Some(serial) = serial {
             let copy = home.join(format!("{REPLACED}{}.pem", serial.replace(':', "")));
             let _left_by_a_crash = fs::remove_file(&copy);
@@ -225,11 +226,7 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
                 file.display()
             )?;
         }
-        // A crash leaves the old certificate or the new one.
-        let _left_by_a_crash = fs::remove_file(&next);
-        create(&next, certificate, false)?;
-        let replaced = fs::rename(&next, &file);
-        replaced.map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+        replace(&file, certificate, false)?;
         renewed.push(file);
     }
     if renewed.is_empty() {
@@ -485,9 +482,8 @@ fn refuse_existing(out: &Path, holders: &[Holder]) -> Result<()> {
 pub(crate) fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -> Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
-    #[cfg(unix)]
     if is_secret {
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        options.mode(0o600);
     }
     let written = options.open(file).and_then(|mut new| {
         let written = new
@@ -496,6 +492,23 @@ pub(crate) fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -
         written.inspect_err(|_| drop(fs::remove_file(file)))
     });
     written.map_err(|error| format!("cannot write {}: {error}", file.display()).into())
+}
+
+/// Writes a file so that a crash leaves the old one or the new one, which the same users can read.
+pub(crate) fn replace(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -> Result<()> {
+    let mut next = file.as_os_str().to_owned();
+    next.push(".new");
+    let _left_by_a_crash = fs::remove_file(&next);
+    create(next.as_ref(), contents, is_secret)?;
+    let take_place = || {
+        if let Ok(old) = file.metadata() {
+            let _needs_root = chown(&next, Some(old.uid()), Some(old.gid()));
+            fs::set_permissions(&next, old.permissions())?;
+        }
+        fs::rename(&next, file)?;
+        fs::File::open(file.with_file_name("."))?.sync_all()
+    };
+    take_place().map_err(|error| format!("cannot write {}: {error}", file.display()).into())
 }
 
 fn read(file: &Path) -> Result<String> {

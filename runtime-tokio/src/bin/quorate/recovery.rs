@@ -56,9 +56,13 @@ pub(crate) struct RecoverOptions {
 }
 
 pub(crate) async fn backup(options: &BackupOptions) -> Result<String> {
+    if options.out.symlink_metadata().is_ok() {
+        let out = options.out.display();
+        return Err(format!("{out} exists already and is not overwritten").into());
+    }
     let backup = options.target.connect().await?.backup().await?;
     let bytes = backup.encode();
-    certs::create(&options.out, &bytes, true)?;
+    certs::replace(&options.out, &bytes, true)?;
     Ok(format!(
         "{}: {} bytes, the cluster {} as of entry {}\n",
         options.out.display(),
@@ -92,7 +96,9 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
     let mut found = Vec::new();
     for home in &options.homes {
         let data = home.join(DATA_DIRECTORY);
-        if home.is_dir() && !data.exists() {
+        let exists = data.try_exists();
+        let exists = exists.map_err(|error| format!("cannot read {}: {error}", data.display()))?;
+        if home.is_dir() && !exists {
             let data = data.display();
             let hint = "if the program sets `data_dir`, make a symbolic link to that directory";
             return Err(format!("{data} does not exist; {hint}").into());
