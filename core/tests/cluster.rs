@@ -169,6 +169,29 @@ fn node_that_joined_from_a_snapshot_knows_the_bootstrap_id_at_its_next_start() {
 }
 
 /// Whether the node waits for nothing and has the leader's commit index.
+#[test]
+fn node_notices_that_the_leader_lacks_an_entry_that_it_has_applied() {
+    let mut cluster = formed_cluster(3, 1);
+    let leader = cluster.leader().expect("a leader");
+    let (forgetful, absent) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.kill(absent);
+    let (earlier, command) = (cluster.clone(), write(epoch(&cluster), "lost"));
+    assert!(outcome(&mut cluster, leader, command).is_ok());
+    cluster.cut_off([leader]);
+    cluster.roll_back_disk(forgetful, &earlier);
+    for node in [forgetful, absent] {
+        cluster.start(node);
+        let seeds = (1..=3).map(address).collect();
+        cluster.command(node, Command::Join { seeds });
+    }
+    cluster.run_for(3_000);
+    let has_diverged = |c: &Cluster, node| c.node(node).view().has_diverged();
+    assert!(!(1..=3).any(|node| has_diverged(&cluster, node)));
+    cluster.cut_off([]);
+    cluster.run_until(20_000, "it notices", |c| has_diverged(c, leader));
+    assert!(!has_diverged(&cluster, forgetful) && !has_diverged(&cluster, absent));
+}
+
 fn is_caught_up(cluster: &Cluster, node: u64) -> bool {
     let status = |node| cluster.node(node).view().status();
     let (leader, own) = (cluster.leader().map(status), status(node));

@@ -97,6 +97,7 @@ impl HealthCheckResult {
     ) -> HealthCheckResult {
         let (status, quorum, members) = (&view.status, &view.quorum, &view.members);
         let mut problems = Vec::from_iter(view.rejection());
+        problems.extend(view.divergence());
         problems.extend(problem_of_boot(status.me, members));
         problems.extend(problems_of_voters(status, quorum, members));
         problems.extend(problem_of_roles(view));

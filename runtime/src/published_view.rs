@@ -141,6 +141,7 @@ pub(crate) struct PublishedView {
     /// The other voters whose disks stall.
     pub(crate) stalled_voters: Vec<NodeId>,
     pub(crate) was_snapshot_too_large: bool,
+    pub(crate) has_diverged: bool,
     /// The pause of placement that is in force.
     pub(crate) pause: Option<LogIndex>,
     /// The rolling restart in which it is this node's turn.
@@ -227,6 +228,7 @@ impl PublishedView {
             stalled_voters: same_second
                 .map_or_else(|| node.stalled_voters(), |it| it.stalled_voters.clone()),
             was_snapshot_too_large: node.raft().was_snapshot_too_large(),
+            has_diverged: node.has_diverged(),
             pause: placement.pause.map(|(began, _)| began),
             restart: placement.restart_of(node.me()).map(|plan| plan.id),
             links: match same_links {
@@ -255,6 +257,18 @@ impl PublishedView {
             format!(
                 "the cluster rejects {}, and `JoinRejected` says why: if it was removed, stop it, \
                  or call `add_node` on a member",
+                self.status.me.node
+            )
+        })
+    }
+
+    /// Describes that this node's log contradicts a leader's, if it has.
+    pub(crate) fn divergence(&self) -> Option<String> {
+        self.has_diverged.then(|| {
+            format!(
+                "the leader lacks entries that {} has applied: another voter has lost them, and \
+                 continued from an old or truncated log. Copy this node's data directory, which \
+                 holds them, then have the node rebuilt",
                 self.status.me.node
             )
         })
@@ -382,6 +396,7 @@ pub(crate) mod tests {
             is_disk_stalled: false,
             stalled_voters: Vec::new(),
             was_snapshot_too_large: false,
+            has_diverged: false,
             pause: None,
             restart: None,
             links: Arc::default(),

@@ -571,7 +571,9 @@ impl Node {
                     next.push(REVIEW_PLACEMENT);
                 }
             }
-            raft::Output::Note(notice @ raft::Notice::PeerFault { .. }) => {
+            raft::Output::Note(notice @ raft::Notice::PeerFault { from, fault }) => {
+                self.has_diverged |= fault == raft::PeerFault::OverwritesCommitted
+                    && self.raft.soft_state().leader == Some(from);
                 self.report(Notice::Raft(notice), Duration::ZERO);
             }
             raft::Output::Note(notice) => self.notify(Notice::Raft(notice)),

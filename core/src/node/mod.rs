@@ -267,6 +267,8 @@ pub struct Node {
     sync_began: Option<Time>,
     /// The disk has completed no write since it was reported as stalled.
     is_disk_stalled: bool,
+    /// A leader's log has contradicted an entry that is committed here.
+    has_diverged: bool,
 
     // Admission of peers.
     admission: Admission,
@@ -364,6 +366,7 @@ impl Node {
             admission: Admission::default(),
             faults: Faults::default(),
             is_disk_stalled: false,
+            has_diverged: false,
             sync_began: None,
             gate: Gate::new(last),
             early: Vec::new(),

@@ -201,6 +201,13 @@ impl<'a> View<'a> {
         self.node.is_disk_stalled
     }
 
+    /// Whether, since this node started, a leader's log has contradicted an entry that is committed
+    /// here. Raft rules that out, unless a voter forgets entries that it has acknowledged.
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        self.node.has_diverged
+    }
+
     /// The other live voters that report a stall of their disks.
     #[must_use]
     pub fn stalled_voters(&self) -> Vec<NodeId> {

@@ -204,8 +204,11 @@ pub enum PeerFault {
     ImpossibleMatch,
     /// A snapshot with invalid metadata or a wrong checksum.
     WrongSnapshot,
-    /// A second leader in one term, or an attempt to overwrite a committed entry.
+    /// A second leader in one term.
     ConflictingLeader,
+    /// An attempt to overwrite a committed entry. If the leader is honest, a voter has lost entries
+    /// that it had acknowledged.
+    OverwritesCommitted,
     /// It leads, campaigns or contests a leader, and no node confirms that it votes.
     NoVoter,
     /// Its term is further ahead than elections can explain. If it is honest, it must be rebuilt.

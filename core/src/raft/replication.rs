@@ -932,12 +932,14 @@ impl Raft {
             index <= self.commit && self.log.term_at(index).is_some_and(|here| here != term)
         };
         let mut entries = append.entries.iter();
-        let is_conflicting = self.is_conflicting_leader(from, append.term)
-            || overwrites_committed(append.prev_index, append.prev_term)
-            || entries.any(|entry| overwrites_committed(entry.index, entry.term));
-        match is_conflicting {
-            true => Err(PeerFault::ConflictingLeader),
-            false => Ok(()),
+        if self.is_conflicting_leader(from, append.term) {
+            Err(PeerFault::ConflictingLeader)
+        } else if overwrites_committed(append.prev_index, append.prev_term)
+            || entries.any(|entry| overwrites_committed(entry.index, entry.term))
+        {
+            Err(PeerFault::OverwritesCommitted)
+        } else {
+            Ok(())
         }
     }
 

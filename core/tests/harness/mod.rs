@@ -154,6 +154,13 @@ impl Cluster {
         self.disks.remove(&node);
     }
 
+    /// Kills a node, and gives it the disk that it has in `earlier`.
+    #[allow(dead_code)] // Only one suite breaks the assumptions of Raft.
+    pub(crate) fn roll_back_disk(&mut self, node: u64, earlier: &Cluster) {
+        self.kill(node);
+        self.disks.insert(node, earlier.disks[&node].clone());
+    }
+
     /// The number of entries in each `Append` record that a node has written.
     #[allow(dead_code)] // Not every suite counts them.
     pub(crate) fn appended(&self, node: u64) -> Vec<usize> {

@@ -420,8 +420,8 @@ pub(super) fn readiness(
     if let Some(waiting) = &status.waiting {
         return Err(format!("{me} {waiting}"));
     }
-    if let Some(rejection) = view.rejection() {
-        return Err(rejection);
+    if let Some(problem) = view.rejection().or_else(|| view.divergence()) {
+        return Err(problem);
     }
     refuse_draining(view)?;
     let own = view.members.iter().find(|member| member.node == me);
@@ -508,6 +508,7 @@ fn follows(view: &PublishedView, host: &Host, max_lag: u64) -> Check {
     if view.has_left {
         return Err("it has left the cluster".to_owned());
     }
+    view.divergence().map_or(Ok(()), Err)?;
     refuse_draining(view)?;
     if !status.has_quorum {
         return Err("it reaches no leader, so its data may be stale".to_owned());
@@ -736,6 +737,15 @@ mod tests {
             (view.is_draining, view.is_leaving) = (is_draining, is_leaving);
             assert_eq!(well(Time::ZERO, &view), ["/livez", "/health/quorum"]);
         }
+    }
+
+    #[test]
+    fn node_whose_log_has_diverged_gets_no_traffic_and_says_why() {
+        let mut view = view(&[1, 2, 3], &ALIVE, &[]);
+        view.has_diverged = true;
+        assert_eq!(well(Time::ZERO, &view), ["/livez", "/health/quorum"]);
+        let text = HealthCheckResult::of(&view, None, &[]).to_string();
+        assert!(text.contains("the leader lacks entries"), "{text}");
     }
 
     #[test]

@@ -236,7 +236,7 @@ fn append_of_a_lower_term_is_rejected_with_the_current_term() {
 
 #[test]
 fn invalid_message_is_reported_and_ignored() {
-    use PeerFault::{ConflictingLeader, GapInEntries, ImpossibleMatch};
+    use PeerFault::{ConflictingLeader, GapInEntries, ImpossibleMatch, OverwritesCommitted};
     let gap = |broken: Vec<Entry>| {
         Message::Append(Append {
             term: Term(3),
@@ -255,8 +255,8 @@ fn invalid_message_is_reported_and_ignored() {
         (2, append(3, (0, 1), 0, &[]), GapInEntries),
         (2, append(3, (1, 0), 0, &[]), GapInEntries),
         (3, append(2, (0, 0), 0, &[]), ConflictingLeader),
-        (2, append(2, (1, 2), 0, &[]), ConflictingLeader),
-        (2, append(3, (0, 0), 0, &[3]), ConflictingLeader),
+        (2, append(2, (1, 2), 0, &[]), OverwritesCommitted),
+        (2, append(3, (0, 0), 0, &[3]), OverwritesCommitted),
     ];
     let mut follower = machine(1, Recovered::default());
     receive(&mut follower, 1, 2, append(2, (0, 0), 1, &[1, 2]));
