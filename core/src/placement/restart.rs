@@ -120,17 +120,20 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     if let Some(Member { node, .. }) = restarted.find(is_silent) {
         return Err(RestartEnd::NotBack { node });
     }
-    // A node that has restarted by itself in the meantime is not restarted again, but must be
-    // healthy.
-    let is_done = |peer: Peer| healthy_successor(peer, cluster).is_some();
+    // A node that has restarted by itself in the meantime gets its turn at the end. That names a
+    // boot which has ended, so the node is only verified.
+    let is_back = |peer: Peer| healthy_successor(peer, cluster).is_some();
     let is_gone = |node| cluster.has_left(node) || cluster.state.removed().contains_key(&node);
-    let is_due = |peer: &&Peer| !is_done(**peer) && !is_gone(peer.node);
-    let waiting = plan.schedule.nodes.iter().filter(is_due);
+    let waiting = plan.schedule.nodes.iter().filter(|it| !is_gone(it.node));
     let order = |peer: &&Peer| {
         let votes = cluster.voters.contains(peer.node);
-        (peer.node == cluster.me.node, votes, peer.node)
+        let leads = peer.node == cluster.me.node;
+        (is_back(**peer), leads, votes, peer.node)
     };
     let next = *waiting.min_by_key(order).ok_or(RestartEnd::Finished)?;
+    if is_back(next) {
+        return Ok(next);
+    }
     let node = next.node;
     if !is_healthy(node, cluster) {
         return Err(RestartEnd::NotBack { node });

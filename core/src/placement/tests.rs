@@ -2224,6 +2224,14 @@ mod restarts {
     }
 
     #[test]
+    fn node_that_restarts_by_itself_is_verified_before_the_plan_finishes() {
+        let mut cluster = Cluster::new(&[1, 2]);
+        cluster.restarted(2);
+        cluster.restarted(1);
+        assert_eq!(cluster.at(1), Ok(Some(2)), "no quorum is at risk");
+    }
+
+    #[test]
     fn restart_waits_for_a_node_that_is_leaving_and_skips_a_removed_one() {
         let mut cluster = Cluster::new(&[1, 2, 3, 4]);
         cluster.fixture.owners.voters = Voters::of(set(&[1, 2, 3]));
