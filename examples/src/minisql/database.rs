@@ -475,7 +475,7 @@ impl Database {
     pub(crate) fn describe(&self, sql: &str) -> Result<Description, SqlError> {
         let statement = parse(sql)?.pop();
         match &statement {
-            Some(Parsed::ShowTables { .. }) => return Ok((Vec::new(), self.placement()?.columns)),
+            Some(Parsed::ShowTables { .. }) => return Ok((Vec::new(), placement_columns())),
             Some(Parsed::ShowVariable { variable }) => {
                 return Ok((Vec::new(), vec![(name_of(variable), None)]));
             }
@@ -504,9 +504,10 @@ impl Database {
         })
     }
 
-    /// Each table with its owner, its epoch and its copies, as this node knows them.
-    pub(crate) fn placement(&self) -> Result<Answer, SqlError> {
-        let tables = self.catalog.read_local(|it| it.tables.clone());
+    /// Each table with its owner, its epoch and its copies. The read is linearizable, because
+    /// operators rely on it before they remove a node.
+    pub(crate) async fn placement(&self) -> Result<Answer, SqlError> {
+        let tables = self.catalog.read(|it| it.tables.clone()).await;
         let tables = tables.map_err(SqlError::elsewhere)?;
         let row = |(name, table): (String, Table)| {
             let state = self.manager.role(&table.role).state().unwrap_or_default();
@@ -515,13 +516,17 @@ impl Database {
             let row = [name, owner, state.epoch.to_string(), copies.join(", ")];
             row.map(Value::Text).into()
         };
-        let columns = ["table", "owner", "epoch", "copies"].map(|name| (name.to_owned(), None));
         Ok(Answer {
-            columns: columns.into(),
+            columns: placement_columns(),
             rows: tables.into_iter().map(row).collect(),
             changed: 0,
         })
     }
+}
+
+fn placement_columns() -> Vec<Column> {
+    let names = ["table", "owner", "epoch", "copies"];
+    names.map(|name| (name.to_owned(), None)).into()
 }
 
 /// A column, with its type if it has one.

@@ -374,7 +374,7 @@ impl Session {
                 }
                 command("DROP TABLE")
             }
-            Parsed::ShowTables { .. } => self.database.placement().map(Done::Rows),
+            Parsed::ShowTables { .. } => self.database.placement().await.map(Done::Rows),
             Parsed::ShowVariable { variable } => self.show(&name_of(&variable)).await,
             Parsed::Execute {
                 name: Some(name),
