@@ -228,6 +228,22 @@ fn leave_keeps_the_quorum_if_a_disk_has_failed_soon_after_the_last_write() {
 }
 
 #[test]
+fn leave_does_not_trust_the_disk_test_of_an_earlier_leave() {
+    let mut cluster = formed_cluster(3, 3, 1);
+    let leader = cluster.leader().expect("gathered");
+    let (broken, leaver) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    for _ in 0..2 {
+        cluster.run_for(15_000);
+        cluster.hang_disk(broken);
+        cluster.run_for(5_000);
+        cluster.command(leaver, Command::Leave);
+        cluster.run_for(25_000);
+        assert_commits(&mut cluster, leader);
+        cluster.resume_disk(broken);
+    }
+}
+
+#[test]
 fn leave_keeps_the_quorum_if_one_of_five_voters_is_dead_and_a_disk_has_failed() {
     let mut cluster = formed_cluster(5, 5, 1);
     let leader = cluster.leader().expect("gathered");

@@ -49,6 +49,9 @@ use crate::voters::{ChangeRefused, VoterChange, Voters};
 /// Uncommitted ones do not count: under load the voters lack thousands of them, too.
 const LAG_MAX: u64 = 256;
 
+/// The number of concurrent changes that can wait for a test of the disks (I7).
+const DISK_TESTS_MAX: usize = 16;
+
 /// A rejected change is proposed again within this time, however the cluster is configured.
 const RETRY_MAX: Duration = FORWARD_INTERVAL_MAX.saturating_mul(2);
 
@@ -77,7 +80,7 @@ impl Raft {
             Ok(joint) => joint,
             Err(why) => return self.out.push(Output::ChangeRefused { data, why }),
         };
-        if !is_forced && !self.is_new_majority_ready(now, &joint.settled()) {
+        if !is_forced && !self.is_new_majority_ready(now, &joint.settled(), &data) {
             // The change is proposed again until the voters are ready or unreachable.
             let why = Rejection::VoterNotReady;
             return self.out.push(Output::Rejected { data, why });
@@ -159,8 +162,8 @@ impl Raft {
     }
 
     /// Whether a majority of the `new` voters keeps up and is connected. It may also have to store
-    /// a recent entry (I7), which this appends if there is none.
-    fn is_new_majority_ready(&mut self, now: Time, new: &Voters) -> bool {
+    /// a recent entry (I7). If it lacks one, this appends one for the change with this `data`.
+    fn is_new_majority_ready(&mut self, now: Time, new: &Voters, data: &Payload) -> bool {
         let RaftState::Leader(state) = &mut self.state else {
             return false;
         };
@@ -180,13 +183,18 @@ impl Raft {
             return true;
         }
         let stored = state.reached(new, (self.me, state.matched), |it| it.matched);
+        let own = state.disk_tests.iter().find(|(of, _)| of == data);
+        let own = own.map(|(_, test)| *test).filter(|(_, until)| now < *until);
         let is_stored = |(index, until): (LogIndex, Time)| now < until && index <= stored;
-        if is_stored(state.recent_entry) || is_stored(state.disk_test) {
-            (state.recent_entry.1, state.disk_test.1) = (now, now);
+        if is_stored(state.recent_entry) || own.is_some_and(is_stored) {
+            state.recent_entry.1 = now;
+            state.disk_tests.clear();
             return true;
         }
-        if now >= state.disk_test.1 {
-            state.disk_test = (self.log.last_index().next(), now + RETRY_MAX);
+        if own.is_none() {
+            let test = (self.log.last_index().next(), now + RETRY_MAX);
+            state.disk_tests.insert(0, (data.clone(), test));
+            state.disk_tests.truncate(DISK_TESTS_MAX);
             self.append_own(now, Payload::default(), None);
             self.stream_to_all();
         }

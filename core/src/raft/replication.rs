@@ -88,8 +88,9 @@ pub(super) struct LeaderState {
     pub(super) stalled_at: Option<LogIndex>,
     /// A recent entry, which shows whose disks work, and until when it counts as recent.
     pub(super) recent_entry: (LogIndex, Time),
-    /// The same for an entry that a change of the voters has appended, and waits for.
-    pub(super) disk_test: (LogIndex, Time),
+    /// The same for the entries that changes of the voters have appended, with each change's
+    /// command, the latest first. For another change, such an entry may be too old.
+    pub(super) disk_tests: Vec<(Payload, (LogIndex, Time))>,
     /// The last two samples of the commit index, `election_timeout_min` apart, oldest first.
     commit_samples: [Option<LogIndex>; 2],
     next_commit_sample: Time,

@@ -451,6 +451,23 @@ fn removed_voter_that_lacks_the_removal_neither_disturbs_nor_wins() {
 }
 
 #[test]
+fn concurrent_changes_do_not_void_each_others_disk_tests() {
+    let (mut cluster, leader) = elected(5, 0, 56);
+    let others = others(&cluster, leader);
+    for (nth, number) in [(0, 7), (1, 8), (0, 7)] {
+        assert!(!votes_in(&cluster, leader).is_joint());
+        cluster.run(1_000 * MS);
+        change(
+            &mut cluster,
+            leader,
+            VoterChange::remove(others[nth]),
+            number,
+        );
+    }
+    assert!(votes_in(&cluster, leader).is_joint());
+}
+
+#[test]
 fn change_that_needs_a_voter_whose_connection_has_just_broken_waits_for_its_answer() {
     let (mut cluster, leader) = elected(3, 0, 56);
     let [node, near] = others(&cluster, leader)[..] else {
