@@ -215,8 +215,8 @@ pub enum ChangeRefused {
     /// The leader does not reach a majority of the new voters, so nothing could be committed; the
     /// change can be forced.
     #[error(
-        "the leader does not reach a majority of the new voters; start them, choose other voters, \
-         or force the change"
+        "the leader does not reach a majority of the new voters; start them, or choose other \
+         voters"
     )]
     NoMajority,
 }

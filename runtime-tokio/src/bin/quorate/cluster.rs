@@ -436,7 +436,8 @@ pub(crate) async fn leader(Leader::Transfer { target, to }: &Leader) -> Result<R
 pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let (client, drained) = (options.target.connect().await?, options.drained);
     let mut members = client.members().await?.into_iter();
-    let member = members.find(|it| it.node == drained && (options.end || it.state == State::Alive));
+    let is_meant = |state| state == State::Alive || options.end && state != State::Left;
+    let member = members.find(|it| it.node == drained && is_meant(it.state));
     let member = member.ok_or_else(|| format!("{drained} is no live member"))?;
     let peer = member.peer();
     if options.end {
