@@ -555,6 +555,8 @@ async fn backup_is_not_restored_on_a_node_that_it_lists_as_removed() {
         .await
         .expect("removed");
     cluster.ask("backup", "--out b").await.expect("a backup");
+    let again = cluster.ask("backup", "--out b").await;
+    assert!(again.is_err_and(|it| it.contains("exists")));
     let run = |words| quorate(cluster.directory.path(), words);
     run("certs new --cluster copy --nodes 3 --out copy")
         .await

@@ -20,9 +20,10 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt::Write as _;
-use std::fs::{self, OpenOptions};
-use std::io::Write as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, chown};
+use std::fs::{self, File, OpenOptions};
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -226,7 +227,7 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
                 file.display()
             )?;
         }
-        replace(&file, certificate, false)?;
+        replace(&file, certificate)?;
         renewed.push(file);
     }
     if renewed.is_empty() {
@@ -479,7 +480,7 @@ fn refuse_existing(out: &Path, holders: &[Holder]) -> Result<()> {
 }
 
 /// Creates a new file. A secret one is readable only by its owner from the start.
-pub(crate) fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -> Result<()> {
+fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -> Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     if is_secret {
@@ -489,26 +490,51 @@ pub(crate) fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -
         let written = new
             .write_all(contents.as_ref())
             .and_then(|()| new.sync_all());
-        written.inspect_err(|_| drop(fs::remove_file(file)))
+        written.inspect_err(|_| drop(fs::remove_file(file)))?;
+        Ok(new)
     });
     written.map_err(|error| format!("cannot write {}: {error}", file.display()).into())
 }
 
-/// Writes a file so that a crash leaves the old one or the new one, which the same users can read.
-pub(crate) fn replace(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -> Result<()> {
-    let mut next = file.as_os_str().to_owned();
-    next.push(".new");
-    let _left_by_a_crash = fs::remove_file(&next);
-    create(next.as_ref(), contents, is_secret)?;
-    let take_place = || {
-        if let Ok(old) = file.metadata() {
-            let _needs_root = chown(&next, Some(old.uid()), Some(old.gid()));
-            fs::set_permissions(&next, old.permissions())?;
+/// Replaces a file, so that a crash leaves the old one or the new one. Keeps its owner and mode, if
+/// this user may.
+fn replace(file: &Path, contents: impl AsRef<[u8]>) -> Result<()> {
+    write_through_draft(file, contents, false, |draft, new| {
+        // Not by its path: the owner of the directory could put a link there.
+        if let Ok(old) = file.metadata()
+            && fchown(new, Some(old.uid()), Some(old.gid())).is_ok()
+        {
+            new.set_permissions(old.permissions())?;
         }
-        fs::rename(&next, file)?;
-        fs::File::open(file.with_file_name("."))?.sync_all()
-    };
-    take_place().map_err(|error| format!("cannot write {}: {error}", file.display()).into())
+        fs::rename(draft, file)
+    })
+}
+
+/// Creates a secret file that gets its name only when it is complete.
+pub(crate) fn create_whole(file: &Path, contents: impl AsRef<[u8]>) -> Result<()> {
+    write_through_draft(file, contents, true, |draft, _| {
+        match fs::hard_link(draft, file) {
+            // Some file systems have no links.
+            Err(_) if file.symlink_metadata().is_err() => fs::rename(draft, file),
+            linked => linked,
+        }
+    })
+}
+
+/// Writes a new file beside `file`, and lets `publish` give it that name.
+fn write_through_draft(
+    file: &Path,
+    contents: impl AsRef<[u8]>,
+    is_secret: bool,
+    publish: impl FnOnce(&Path, &File) -> io::Result<()>,
+) -> Result<()> {
+    let mut draft = file.as_os_str().to_owned();
+    draft.push(format!(".{:x}.new", RandomState::new().hash_one(file)));
+    let new = create(draft.as_ref(), contents, is_secret)?;
+    let published = publish(draft.as_ref(), &new);
+    let _may_be_renamed = fs::remove_file(&draft);
+    let synced = published.and_then(|()| File::open(file.with_file_name("."))?.sync_all());
+    synced.map_err(|error| format!("cannot write {}: {error}", file.display()).into())
 }
 
 fn read(file: &Path) -> Result<String> {

@@ -56,13 +56,9 @@ pub(crate) struct RecoverOptions {
 }
 
 pub(crate) async fn backup(options: &BackupOptions) -> Result<String> {
-    if options.out.symlink_metadata().is_ok() {
-        let out = options.out.display();
-        return Err(format!("{out} exists already and is not overwritten").into());
-    }
     let backup = options.target.connect().await?.backup().await?;
     let bytes = backup.encode();
-    certs::replace(&options.out, &bytes, true)?;
+    certs::create_whole(&options.out, &bytes)?;
     Ok(format!(
         "{}: {} bytes, the cluster {} as of entry {}\n",
         options.out.display(),
