@@ -176,7 +176,9 @@ fn node_notices_that_the_leader_lacks_an_entry_that_it_has_applied() {
     let (forgetful, absent) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.kill(absent);
     let (earlier, command) = (cluster.clone(), write(epoch(&cluster), "lost"));
-    assert!(outcome(&mut cluster, leader, command).is_ok());
+    for _ in 0..9 {
+        assert!(outcome(&mut cluster, leader, command.clone()).is_ok());
+    }
     cluster.cut_off([leader]);
     cluster.roll_back_disk(forgetful, &earlier);
     for node in [forgetful, absent] {
@@ -185,6 +187,15 @@ fn node_notices_that_the_leader_lacks_an_entry_that_it_has_applied() {
         cluster.command(node, Command::Join { seeds });
     }
     cluster.run_for(3_000);
+    // After a second election, the first append already contradicts an applied entry.
+    let new = cluster
+        .node(absent)
+        .view()
+        .status()
+        .leader
+        .expect("a leader");
+    cluster.command(new.0, Command::TransferLeadership { to: None });
+    cluster.run_for(1_000);
     let has_diverged = |c: &Cluster, node| c.node(node).view().has_diverged();
     assert!(!(1..=3).any(|node| has_diverged(&cluster, node)));
     cluster.cut_off([]);

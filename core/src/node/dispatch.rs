@@ -572,8 +572,10 @@ impl Node {
                 }
             }
             raft::Output::Note(notice @ raft::Notice::PeerFault { from, fault }) => {
-                self.has_diverged |= fault == raft::PeerFault::OverwritesCommitted
-                    && self.raft.soft_state().leader == Some(from);
+                // Raft does not follow the sender of such a message, so it may know no leader.
+                let may_lead =
+                    self.raft.is_voter_in_log(from) || self.raft.soft_state().leader == Some(from);
+                self.has_diverged |= may_lead && fault == raft::PeerFault::OverwritesCommitted;
                 self.report(Notice::Raft(notice), Duration::ZERO);
             }
             raft::Output::Note(notice) => self.notify(Notice::Raft(notice)),
