@@ -35,7 +35,7 @@ fn keys_that_contradict_each_other_are_reported() {
     config.transport.message_bytes_max = 128 << 10;
     config.raft.bytes_per_append_max = 128 << 10;
     config.transport.keepalive_interval = config.transport.idle_timeout;
-    config.control.forward_interval = config.control.proposal_timeout * 2;
+    config.control.forward_interval = config.control.proposal_timeout;
     config.voter_management.target = 4;
     let problems = config.validate().unwrap_err().problems;
     let keys: Vec<&str> = problems.iter().map(|problem| problem.key).collect();

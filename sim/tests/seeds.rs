@@ -564,11 +564,11 @@ fn rebuilt_voter_may_vote_again_in_a_later_term() {
     let text = "nodes 3
         config bootstrap agreed
         disk sync 100us..32.383ms
-        clients 1 every 200ms from 1s
+        clients 1 every 200ms from 1250ms
         at 92.25ms cut leader -> all for 222ms ; cut n1 <-> n2 for 340ms
         at 381.25ms crash n2 wiped, restart after 14ms
-        at 886ms crash leader at persist 1, restart after 2ms
-        end at 4s";
+        at 1136ms crash leader at persist 1, restart after 2ms
+        end at 4250ms";
     let race = [
         "n2  term 2 PreCandidate→Candidate",
         "n2  is rebuilt",

@@ -312,11 +312,9 @@ impl Config {
             "2 keepalive_intervals",
             t.keepalive_interval.saturating_mul(2),
         );
-        at_least(
-            "control.proposal_timeout",
-            c.proposal_timeout,
-            "forward_interval",
-            c.forward_interval,
-        );
+        let (timeout, forward) = (c.proposal_timeout, c.forward_interval);
+        problems.unless(timeout > forward, "control.proposal_timeout", || {
+            format!("{timeout:?} must exceed forward_interval ({forward:?}), to allow a retry")
+        });
     }
 }

@@ -186,8 +186,7 @@ impl Raft {
         let own = state.disk_tests.iter().find(|(of, _)| of == data);
         let own = own.map(|(_, test)| *test).filter(|(_, until)| now < *until);
         let is_stored = |(index, until): (LogIndex, Time)| now < until && index <= stored;
-        if is_stored(state.recent_entry) || own.is_some_and(is_stored) {
-            state.recent_entry.1 = now;
+        if state.recent_entries.into_iter().chain(own).any(is_stored) {
             state.disk_tests.clear();
             return true;
         }
@@ -201,13 +200,15 @@ impl Raft {
         false
     }
 
-    /// This leader has appended an entry. If the previous recent entry has expired (I7), this one
-    /// takes its place for an election timeout.
-    pub(super) fn renew_recent_entry(&mut self, now: Time, index: LogIndex) {
+    /// This leader has appended an entry, which is recent for an election timeout (I7). The leader
+    /// remembers two, half a timeout apart: the voters may not have stored the later one yet.
+    pub(super) fn note_recent_entry(&mut self, now: Time, index: LogIndex) {
+        let timeout = self.config.election_timeout_max;
         if let RaftState::Leader(state) = &mut self.state
-            && now >= state.recent_entry.1
+            && let [_, (last, until)] = state.recent_entries
+            && now + timeout / 2 >= until
         {
-            state.recent_entry = (index, now + self.config.election_timeout_max);
+            state.recent_entries = [(last, until), (index, now + timeout)];
         }
     }
 

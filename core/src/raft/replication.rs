@@ -86,8 +86,8 @@ pub(super) struct LeaderState {
     pub(super) transfer_after: Time,
     /// The value of `matched` when the leader's disk last stalled.
     pub(super) stalled_at: Option<LogIndex>,
-    /// A recent entry, which shows whose disks work, and until when it counts as recent.
-    pub(super) recent_entry: (LogIndex, Time),
+    /// Recent entries, which show whose disks work, and until when each counts as recent.
+    pub(super) recent_entries: [(LogIndex, Time); 2],
     /// The same for the entries that changes of the voters have appended, with each change's
     /// command, the latest first. For another change, such an entry may be too old.
     pub(super) disk_tests: Vec<(Payload, (LogIndex, Time))>,
@@ -560,7 +560,7 @@ impl Raft {
             next = entries.last().map_or(last, |entry| entry.index).next();
             self.persist(Record::Append { entries });
         }
-        self.renew_recent_entry(now, from);
+        self.note_recent_entry(now, from);
         if self.log.voters_at_end().0 >= from {
             self.adopt_voters(now);
         }

@@ -82,8 +82,6 @@ pub(crate) enum Decision {
     /// By the primary.
     Synchronous(BTreeSet<NodeId>),
     /// By the primary.
-    Asynchronous,
-    /// By the primary.
     Checkpoint(Checkpoint),
     Order(NodeId, Order),
     /// By the node that had the order, or by the one that gave it if that node is dead.
@@ -93,6 +91,8 @@ pub(crate) enum Decision {
     /// By an operator: this node counts as the last primary instead of any that was promoted
     /// up to this epoch, and rows that only others have are lost.
     AcceptLoss(NodeId, Epoch),
+    /// By the primary.
+    Asynchronous,
     /// By the primary.
     Replayed(BTreeMap<NodeId, u64>),
 }

@@ -153,7 +153,7 @@ fn describe(event: &ClusterEvent) -> Option<(&'static str, String)> {
         }
         ClusterEvent::Restart(plan) => match (plan.end, plan.current) {
             (Some(end), _) => ("info", format!("the rolling restart is over: {end}")),
-            (None, Some(peer)) => ("info", format!("{} restarts, as planned", peer.node)),
+            (None, Some(peer)) => ("info", format!("it is the turn of {peer} to restart")),
             (None, None) => return None,
         },
         ClusterEvent::FailedOver(failover) => {
