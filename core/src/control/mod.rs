@@ -97,7 +97,7 @@ settings! {
         /// not counting those in which only older proposals were answered.
         forward_interval: Duration = ms(250), wan secs(1); ms(10) => FORWARD_INTERVAL_MAX;
         /// A proposal without an answer after this long is answered with "unknown"; it may still
-        /// take effect.
+        /// take effect. It must exceed `forward_interval`.
         proposal_timeout: Duration = secs(10), wan secs(30); ms(10) => secs(3600);
         /// Proposals of this node that may wait at a time.
         proposals_max: usize = 4096; 1 => 65_535;

@@ -571,11 +571,8 @@ impl Node {
                     next.push(REVIEW_PLACEMENT);
                 }
             }
-            raft::Output::Note(notice @ raft::Notice::PeerFault { from, fault }) => {
-                // Raft does not follow the sender of such a message, so it may know no leader.
-                let may_lead =
-                    self.raft.is_voter_in_log(from) || self.raft.soft_state().leader == Some(from);
-                self.has_diverged |= may_lead && fault == raft::PeerFault::OverwritesCommitted;
+            raft::Output::Note(notice @ raft::Notice::PeerFault { fault, .. }) => {
+                self.has_diverged |= fault == raft::PeerFault::OverwritesCommitted;
                 self.report(Notice::Raft(notice), Duration::ZERO);
             }
             raft::Output::Note(notice) => self.notify(Notice::Raft(notice)),

@@ -849,7 +849,13 @@ impl Raft {
 impl Raft {
     pub(super) fn on_append(&mut self, now: Time, from: NodeId, append: Append) {
         if let Err(broken) = self.check_append(from, &append) {
-            return self.fault(from, broken);
+            // Only a node that may lead can show that this log has diverged.
+            let is_reported = broken != PeerFault::OverwritesCommitted
+                || self.is_eligible(now, from, append.term);
+            if is_reported {
+                self.fault(from, broken);
+            }
+            return;
         }
         if self.follow(now, from, append.term, append.commit) {
             self.take_entries(now, from, append);

@@ -271,6 +271,8 @@ fn invalid_message_is_reported_and_ignored() {
         assert_eq!(receive(&mut follower, 2, 4, answer), [], "of no voter");
         assert_eq!(follower, before);
     }
+    let out = receive(&mut follower, 2, 4, append(3, (0, 0), 0, &[3]));
+    assert_ne!(out, faulty(4, OverwritesCommitted), "of no voter");
     let leader_table = [
         (2, append(1, (0, 0), 0, &[]), ConflictingLeader),
         (2, append_reply(1, 1, matched(2)), ImpossibleMatch),
