@@ -23,7 +23,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -218,7 +218,10 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
         if let Some(serial) = serial {
             let copy = home.join(format!("{REPLACED}{}.pem", serial.replace(':', "")));
             let _left_by_a_crash = fs::remove_file(&copy);
-            create(&copy, read(&file)?, false)?;
+            // The owner of the home could have replaced the file with a link to a secret.
+            if fs::hard_link(&file, &copy).is_err() {
+                create(&copy, read(&file)?, true)?;
+            }
         } else {
             writeln!(
                 notes,
@@ -496,16 +499,15 @@ fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -> Result<Fi
     written.map_err(|error| format!("cannot write {}: {error}", file.display()).into())
 }
 
-/// Replaces a file, so that a crash leaves the old one or the new one. Keeps its owner and mode, if
-/// this user may.
+/// Replaces a certificate, so that a crash leaves the old one or the new one. Keeps its owner and
+/// mode if this user may, and otherwise lets everyone read it.
 fn replace(file: &Path, contents: impl AsRef<[u8]>) -> Result<()> {
     write_through_draft(file, contents, false, |draft, new| {
         // Not by its path: the owner of the directory could put a link there.
-        if let Ok(old) = file.metadata()
-            && fchown(new, Some(old.uid()), Some(old.gid())).is_ok()
-        {
-            new.set_permissions(old.permissions())?;
-        }
+        let take_owner = |old: &fs::Metadata| fchown(new, Some(old.uid()), Some(old.gid())).is_ok();
+        let old = file.metadata().ok().filter(take_owner);
+        let mode = old.map_or(0o644, |it| it.mode() & 0o666);
+        new.set_permissions(fs::Permissions::from_mode(mode))?;
         fs::rename(draft, file)
     })
 }
