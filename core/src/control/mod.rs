@@ -309,7 +309,7 @@ impl Control {
             Input::Refused { envelope, refused } => {
                 let (key, applied) = (envelope.key(), not_appended(refused));
                 match self.forwarded.remove(&key) {
-                    // The reason may be its proposer, so it does not end an own proposal.
+                    // The proposer may lack a permission that this node has: answer only it.
                     Some((to, _)) if to != self.me => self.send_answer(to, key, applied, out),
                     Some(_) | None => {
                         self.on_not_appended(key);

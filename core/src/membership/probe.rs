@@ -105,7 +105,7 @@ impl Prober {
         Some(now.since(left))
     }
 
-    /// Whether the outstanding probe is of this node.
+    /// Whether `node` is the target of the outstanding probe.
     pub(super) fn awaits(&self, node: NodeId) -> bool {
         self.outstanding
             .as_ref()

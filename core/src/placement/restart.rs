@@ -120,8 +120,8 @@ fn next(plan: &RestartPlan, cluster: &Cluster<'_>) -> Result<Peer, RestartEnd> {
     if let Some(Member { node, .. }) = restarted.find(is_silent) {
         return Err(RestartEnd::NotBack { node });
     }
-    // A node that has restarted by itself in the meantime gets its turn at the end. That names a
-    // boot which has ended, so the node is only verified.
+    // A node that has restarted by itself in the meantime gets its turn at the end. The turn names
+    // its old boot, so the node is only verified.
     let is_back = |peer: Peer| healthy_successor(peer, cluster).is_some();
     let is_gone = |node| cluster.has_left(node) || cluster.state.removed().contains_key(&node);
     let waiting = plan.schedule.nodes.iter().filter(|it| !is_gone(it.node));

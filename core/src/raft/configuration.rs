@@ -162,7 +162,7 @@ impl Raft {
     }
 
     /// Whether a majority of the `new` voters keeps up and is connected. It may also have to store
-    /// a recent entry (I7). If it lacks one, this appends one for the change with this `data`.
+    /// a recent entry (I7). If it has not, appends one for the change that `data` encodes.
     fn is_new_majority_ready(&mut self, now: Time, new: &Voters, data: &Payload) -> bool {
         let RaftState::Leader(state) = &mut self.state else {
             return false;

@@ -91,7 +91,7 @@ pub(crate) enum Decision {
     /// By an operator: this node counts as the last primary instead of any that was promoted
     /// up to this epoch, and rows that only others have are lost.
     AcceptLoss(NodeId, Epoch),
-    /// By the primary.
+    /// By a primary with `synchronous = "off"`, once a standby has caught up with it.
     Asynchronous,
     /// By the primary.
     Replayed(BTreeMap<NodeId, u64>),

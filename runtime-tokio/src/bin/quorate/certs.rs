@@ -218,7 +218,8 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
         if let Some(serial) = serial {
             let copy = home.join(format!("{REPLACED}{}.pem", serial.replace(':', "")));
             let _left_by_a_crash = fs::remove_file(&copy);
-            // The owner of the home could have replaced the file with a link to a secret.
+            // No readable copy: the owner of the home could have replaced the file with a symbolic
+            // link to a secret.
             if fs::hard_link(&file, &copy).is_err() {
                 create(&copy, read(&file)?, true)?;
             }
