@@ -10,12 +10,12 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
-      # .ci/run skips a check, and passes, if it cannot get this.
-      - name: Install the oldest supported Rust
+      - uses: actions/checkout@v7
+      - name: Use the oldest supported Rust
         run: |
           msrv=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-          rustup toolchain install --profile minimal --no-self-update "$msrv"
+          rustup toolchain install --profile minimal -c clippy,rustfmt --no-self-update "$msrv"
+          rustup default "$msrv"
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run
 
@@ -24,7 +24,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: cargo package -p quorate-core -p quorate-runtime -p quorate-tokio -p quorate-smol -p quorate-sim
       - run: cargo check --locked --manifest-path fuzz/Cargo.toml
 
@@ -33,5 +33,5 @@ jobs:
     runs-on: macos-latest
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: cargo check --locked --workspace --all-targets

@@ -34,51 +34,62 @@ macro_rules! number {
 
 number!(
     /// A node of the cluster, stable over restarts; carried in its certificate. Shown as `n3`.
-    NodeId, "n"
+    NodeId,
+    "n"
 );
 number!(
     /// A Raft term (Raft thesis §3.3).
-    Term, ""
+    Term,
+    ""
 );
 number!(
     /// A position in the control log; the first entry is 1, 0 means "before the log".
-    LogIndex, ""
+    LogIndex,
+    ""
 );
 number!(
     /// A fencing epoch: the log index of a role's grant, so it is unique and only grows. After a
     /// disaster recovery the [`Generation`] is added, so that it also exceeds all lost epochs.
-    Epoch, "e"
+    Epoch,
+    "e"
 );
 number!(
     /// Distinguishes clusters that were bootstrapped under the same name. The first leader draws it
     /// at random and writes it into the first entry of the log.
-    BootstrapId, "b"
+    BootstrapId,
+    "b"
 );
 number!(
     /// Which generation of its cluster a log belongs to: 0 after the bootstrap. Each recovery from
     /// a lost majority or from a backup begins another one, numbered by the time in microseconds
     /// since 1970. Nodes of different generations refuse each other.
-    Generation, "g"
+    Generation,
+    "g"
 );
 number!(
     /// A log sequence number: a position in a node's stream of durable records.
-    Lsn, ""
+    Lsn,
+    ""
 );
 number!(
     /// Correlates a command with its answer; chosen by the driver, unique per process.
-    Ticket, "t"
+    Ticket,
+    "t"
 );
 number!(
     /// One connection, chosen by the driver, never reused within a process.
-    LinkId, "l"
+    LinkId,
+    "l"
 );
 number!(
     /// A client that retries commands, each of which takes effect once.
-    ClientId, "c"
+    ClientId,
+    "c"
 );
 number!(
     /// A client's request; grows by at least one with each new request.
-    RequestId, "r"
+    RequestId,
+    "r"
 );
 
 /// The tickets of the node's own requests. Drivers count theirs from 1.
@@ -258,7 +269,9 @@ macro_rules! name {
 name!(
     /// The cluster's name: checked in the certificate and in every connection, so that two clusters
     /// never merge.
-    ClusterId(String), "cluster id", 32
+    ClusterId(String),
+    "cluster id",
+    32
 );
 name!(
     /// A role that one node at a time may hold, such as `primary`. Unlike other names, a role name
@@ -280,11 +293,15 @@ name!(
 );
 name!(
     /// A failure domain, such as a rack or an availability zone.
-    Zone(String), "zone", 63
+    Zone(String),
+    "zone",
+    63
 );
 name!(
     /// The name of an operator or a client in its certificate, such as `anna`.
-    HolderName(String), "name of an operator or client", 48
+    HolderName(String),
+    "name of an operator or client",
+    48
 );
 
 fn check_name(what: &'static str, text: &str, max: usize) -> Result<(), NameError> {

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use futures_lite::FutureExt;
 use quorate_core::control;
 use quorate_core::id::LogIndex;
 
@@ -114,8 +113,7 @@ pub(crate) async fn run<S: Runtime>(
         return serving.serve_again(plan);
     }
     if let RestartMethod::Hook(hook) = method {
-        // Boxed, or Rust 1.90 cannot prove that the task is `Send`.
-        let called = context.runtime.blocking(move || hook()).boxed();
+        let called = context.runtime.blocking(move || hook());
         let stopping = async {
             if called.await.is_ok() {
                 std::future::pending::<()>().await;

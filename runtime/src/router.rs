@@ -462,7 +462,7 @@ impl Router {
     /// worse.
     pub(crate) fn may_retry(&self) -> bool {
         let takes = |may: i64| (may >= 10).then_some(may - 10);
-        let taken = (self.retries).fetch_update(Ordering::Relaxed, Ordering::Relaxed, takes);
+        let taken = (self.retries).try_update(Ordering::Relaxed, Ordering::Relaxed, takes);
         taken.is_ok()
     }
 

@@ -165,10 +165,10 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
 /// Random bytes from the standard library's hash keys.
 pub(crate) fn hash_key_entropy() -> [u8; 32] {
     let mut bytes = [0; 32];
-    for (number, chunk) in bytes.chunks_exact_mut(8).enumerate() {
+    for (number, chunk) in bytes.as_chunks_mut().0.iter_mut().enumerate() {
         let mut hasher = RandomState::new().build_hasher();
         hasher.write_usize(number);
-        chunk.copy_from_slice(&hasher.finish().to_le_bytes());
+        *chunk = hasher.finish().to_le_bytes();
     }
     bytes
 }

@@ -92,7 +92,6 @@ impl<T: ToString> From<T> for Failure {
 }
 
 /// Parses the arguments and runs the subcommand.
-#[must_use]
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
     let result = match cli.verb {

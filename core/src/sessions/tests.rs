@@ -1067,7 +1067,7 @@ fn owner_and_backup_have_every_saved_change_while_a_bucket_moves() {
             let (node, nth) = (random.within(1..=4), random.index(4));
             match random.within(0..=99) {
                 0 if node != owner.peer.node.0 => {
-                    let target = Some(node).filter(|_| random.chance(800));
+                    let target = random.chance(800).then_some(node);
                     cluster.place_moving(owner.peer.node.0, Some(backup.peer.node.0), target);
                 }
                 1..=9 if !cluster.proposed.is_empty() => {
@@ -1103,7 +1103,7 @@ fn owner_and_backup_have_every_saved_change_while_a_bucket_moves() {
                 if let Some((sequence, ticket)) = answered {
                     let is_lost = cluster.answers[&ticket] == Answer::Lost;
                     assert!(!is_lost || sequence == 0, "seed {seed}");
-                    saved[nth] = Some(sequence).filter(|_| !is_lost);
+                    saved[nth] = (!is_lost).then_some(sequence);
                     saves += 1;
                 }
                 for replica in [bucket.owner, bucket.backup.unwrap()] {

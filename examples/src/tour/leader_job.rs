@@ -20,7 +20,7 @@ async fn job(manager: ClusterNetworkManager, mailbox: UnboundedSender<Sent>) -> 
     loop {
         let held = role.acquired().await?;
         let work = async {
-            for invoice in 1.. {
+            for invoice in 1..=u64::MAX {
                 // The mailbox must refuse a lower epoch than it has seen: a node that was suspended
                 // in this line does not know yet that another one has the role.
                 let _closed = mailbox.send((invoice, manager.me().node, held.epoch()));

@@ -379,11 +379,11 @@ impl<S: Runtime> Drop for Taken<S> {
 
 impl<S: Runtime> Requests<S> {
     fn new(access: Arc<Access<S>>, machine: MachineName, is_write: bool) -> Arc<Requests<S>> {
-        let numbers = access.lock().client.runtime().entropy();
-        let numbers = numbers.chunks_exact(8).take(BATCHES_IN_FLIGHT).map(|it| {
-            let nonce = it.try_into().map_or(0, u64::from_le_bytes);
-            let last = RequestId(0);
-            Number { nonce, last }
+        let entropy = access.lock().client.runtime().entropy();
+        let (nonces, _) = entropy.as_chunks();
+        let numbers = nonces.iter().take(BATCHES_IN_FLIGHT).map(|it| Number {
+            nonce: u64::from_le_bytes(*it),
+            last: RequestId(0),
         });
         let state = State {
             waiting: commands::Waiting::default(),

@@ -192,8 +192,7 @@ async fn give<S: Runtime>(
         };
         ticket = next;
         let reading = move || (read_part(&mut reader, part), reader);
-        // Boxed, or Rust 1.90 cannot prove that the task is `Send`.
-        let Ok((read, rest)) = context.runtime.blocking(reading).boxed().await else {
+        let Ok((read, rest)) = context.runtime.blocking(reading).await else {
             return refuse(peer, ticket);
         };
         reader = rest;

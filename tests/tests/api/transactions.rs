@@ -246,7 +246,7 @@ impl Participant for Failing {
 
     async fn abort(&self, transaction: TransactionId) -> Result<(), String> {
         let fail = |left: u32| left.checked_sub(1);
-        match (self.failures).fetch_update(Ordering::Relaxed, Ordering::Relaxed, fail) {
+        match (self.failures).try_update(Ordering::Relaxed, Ordering::Relaxed, fail) {
             Ok(_) => Err("the disk is busy".into()),
             Err(_) => self.bank.abort(transaction).await,
         }
