@@ -1,5 +1,5 @@
 //! Compares Raft implementations: ours and raft-rs 0.7, in memory and in one simulated
-//! network with the same seeds, openraft 0.9 in memory, and our log on a real disk.
+//! network with the same seeds, openraft 0.10 in memory, and our log on a real disk.
 
 mod durable;
 mod elections;

@@ -84,7 +84,7 @@ pub fn run(rounds: u32, seconds: f64, only: &str, mut show: impl FnMut(Figure)) 
             theirs.run_load(&Load { kind, ..load });
         }
         let results = compare(rounds, &load, &mut ours, &mut theirs);
-        let goals = [Some(goal), Some(4.0).filter(|_| clients > 1), None];
+        let goals = [Some(goal), (clients > 1).then_some(4.0), None];
         let figures = results.compare_with_all("state", &case, &MEASURES);
         for (figure, goal) in figures.into_iter().zip(goals) {
             show(match goal {

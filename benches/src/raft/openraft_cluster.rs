@@ -1,20 +1,18 @@
-//! openraft 0.9 as its own cluster benchmark runs it: log and state machine in memory, calls in
-//! place of a network, on tokio, and many clients that each wait for one write at a time.
+//! openraft 0.10 on tokio, with log and state machine in memory, and calls in place of a network.
 //!
-//! openraft has no call that takes several proposals: it batches those that clients make at the
-//! same time. A batch of B is therefore B clients. Where its own benchmark puts it at a
-//! disadvantage, this one matches the other contenders: entries are shared, not copied, there are
-//! no snapshots, and a message holds as many entries as theirs.
+//! As in the other contenders, entries are shared, not copied, there are no snapshots, and a
+//! message holds up to 4096 entries.
 
 mod router;
 mod store;
 
-use std::future::Future;
-use std::io::Cursor;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_lite::StreamExt;
+use openraft::raft::WriteOption;
 use openraft::{Config, SnapshotPolicy};
 use tokio::runtime::{Builder, Runtime};
 
@@ -24,16 +22,42 @@ use store::{Log, NullStateMachine};
 openraft::declare_raft_types!(
     /// Requests are bytes, and responses are empty.
     pub Types:
-        D = Bytes,
+        D = Request,
         R = (),
         NodeId = u64,
         Node = openraft::EmptyNode,
 );
 
-type Raft = openraft::Raft<Types>;
+type Raft = openraft::Raft<Types, NullStateMachine>;
 
-/// Its name in the figures.
-pub const NAME: &str = "openraft 0.9";
+/// The bytes of a proposal, with the `Display` that openraft requires.
+#[derive(Clone, Debug)]
+pub struct Request(Bytes);
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+/// How a batch of B proposals reaches openraft.
+#[derive(Clone, Copy)]
+pub enum Batching {
+    /// B clients each wait for one write at a time.
+    Clients,
+    /// One client waits for B writes at a time, as it does with the other contenders.
+    WriteMany,
+}
+
+impl Batching {
+    /// Its name in the figures.
+    pub fn name(self) -> &'static str {
+        match self {
+            Batching::Clients => "openraft 0.10",
+            Batching::WriteMany => "openraft 0.10, client_write_many",
+        }
+    }
+}
 
 /// A cluster with an elected leader.
 pub struct Cluster {
@@ -66,25 +90,24 @@ impl Cluster {
         }
     }
 
-    /// Makes `count` proposals, spread over `clients` concurrent clients.
-    pub fn propose(&self, count: u64, clients: usize, data: &[u8]) {
-        let clients = clients as u64;
-        let propose = async {
-            let workers = (0..clients).map(|client| {
-                let (leader, data) = (self.leader.clone(), data.to_vec());
-                let share = count / clients + u64::from(client < count % clients);
-                tokio::spawn(async move {
-                    for _ in 0..share {
-                        let written = leader.client_write(Bytes::copy_from_slice(&data)).await;
-                        written.expect("the leader takes it");
-                    }
-                })
-            });
-            for worker in workers.collect::<Vec<_>>() {
-                worker.await.expect("all are written");
+    /// Makes `count` proposals, `batch` at a time.
+    pub fn propose(&self, batching: Batching, count: u64, batch: usize, data: &[u8]) {
+        let (count, raft) = (
+            usize::try_from(count).expect("a small number"),
+            &self.leader,
+        );
+        let clients = match batching {
+            Batching::Clients => Vec::from_fn(batch, |client| {
+                let share = count / batch + usize::from(client < count % batch);
+                (self.runtime).spawn(write_each(raft.clone(), share, data.to_vec()))
+            }),
+            Batching::WriteMany => {
+                vec![(self.runtime).spawn(write_many(raft.clone(), count, batch, data.to_vec()))]
             }
         };
-        self.runtime.block_on(propose);
+        for client in clients {
+            self.runtime.block_on(client).expect("all are written");
+        }
     }
 
     /// Returns and resets the message count. An RPC counts as two: request and response.
@@ -95,16 +118,29 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        let nodes = self.router.nodes();
-        let shut = nodes.iter().map(|node| node.shutdown());
-        let shut: Vec<_> = shut.collect();
-        self.runtime.block_on(await_all(shut));
+        for node in self.router.nodes() {
+            self.runtime.block_on(node.shutdown()).expect("it stops");
+        }
     }
 }
 
-async fn await_all<T>(futures: Vec<impl Future<Output = T>>) {
-    for future in futures {
-        future.await;
+async fn write_each(leader: Raft, count: usize, data: Vec<u8>) {
+    for _ in 0..count {
+        let request = Request(Bytes::copy_from_slice(&data));
+        let written = leader.client_write(request).await;
+        written.expect("the leader takes it");
+    }
+}
+
+async fn write_many(leader: Raft, count: usize, batch: usize, data: Vec<u8>) {
+    for first in (0..count).step_by(batch) {
+        let requests = (first..count).take(batch);
+        let requests = requests.map(|_| Request(Bytes::copy_from_slice(&data)));
+        let answers = leader.client_write_many(requests, WriteOption::default());
+        let mut answers = answers.await.expect("it runs");
+        while let Some(written) = answers.next().await {
+            written.expect("it runs").expect("the leader takes it");
+        }
     }
 }
 

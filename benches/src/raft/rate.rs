@@ -1,15 +1,16 @@
 //! Proposals per second in memory, and what each costs in messages and allocations.
 //!
-//! The contenders are our machine, raft-rs in two settings, openraft and our full node. One thread
-//! steps the machines, while openraft runs tasks on all processors. Our full node is the closest
-//! match for openraft: it applies entries and answers each client, but has no async runtime here.
+//! The contenders are our machine, our full node, and raft-rs and openraft in two settings each.
+//! One thread steps the machines, while openraft runs tasks on all processors. Our full node is the
+//! closest match for openraft: it applies entries and answers each client, but has no async runtime
+//! here.
 
 use std::time::Instant;
 
 use super::in_memory_cluster::InMemoryCluster;
 use super::in_memory_nodes::InMemoryNodes;
 use super::machine::Machine;
-use super::openraft_cluster::{self, Cluster};
+use super::openraft_cluster::{Batching, Cluster};
 use super::ours::Ours;
 use super::theirs::Theirs;
 use super::{Effort, PEER};
@@ -69,13 +70,13 @@ impl Case {
         Contender { name, run }
     }
 
-    fn openraft(&self) -> Contender<'_> {
-        let run = Box::new(|| {
+    fn openraft(&self, batching: Batching) -> Contender<'_> {
+        let run = Box::new(move || {
             let cluster = Cluster::parallel(self.nodes);
-            self.rate(|count, batch, data| cluster.propose(count, batch, data))
+            self.rate(|count, batch, data| cluster.propose(batching, count, batch, data))
         });
         Contender {
-            name: openraft_cluster::NAME,
+            name: batching.name(),
             run,
         }
     }
@@ -109,9 +110,10 @@ impl Case {
         (self.per_proposal(cluster.messages), each)
     }
 
-    fn cost_of_openraft(&self) -> (f64, f64) {
+    fn cost_of_openraft(&self, batching: Batching) -> (f64, f64) {
         let cluster = Cluster::on_this_thread(self.nodes);
-        let each = self.allocations(|count, batch, data| cluster.propose(count, batch, data));
+        let each =
+            self.allocations(|count, batch, data| cluster.propose(batching, count, batch, data));
         (self.per_proposal(cluster.take_messages()), each)
     }
 
@@ -134,9 +136,10 @@ pub fn rates(effort: &Effort, show: &mut dyn FnMut(Figure)) {
         let contenders = vec![
             case.machine::<Ours>(Ours::NAME),
             case.machine::<Theirs>(PEER),
-            case.openraft(),
+            case.openraft(Batching::Clients),
             case.node(),
             case.machine::<Theirs<true>>(SKIPPING_PEER),
+            case.openraft(Batching::WriteMany),
         ];
         let results = run_interleaved(effort.rounds, contenders);
         for figure in results.compare("raft", &case.name(), &RATE, (0, 1)) {
@@ -150,8 +153,10 @@ pub fn rates(effort: &Effort, show: &mut dyn FnMut(Figure)) {
             figures.into_iter().for_each(&mut *show);
         }
         let name = format!("{}, whole node", case.name());
-        let figures = results.compare("raft", &name, &RATE, (3, 2));
-        figures.into_iter().for_each(&mut *show);
+        for peer in [2, 5] {
+            let figures = results.compare("raft", &name, &RATE, (3, peer));
+            figures.into_iter().for_each(&mut *show);
+        }
     }
 }
 
@@ -160,14 +165,16 @@ pub fn rates(effort: &Effort, show: &mut dyn FnMut(Figure)) {
 pub fn costs(_: &Effort, show: &mut dyn FnMut(Figure)) {
     for case in Case::all().filter(|case| case.bytes == 256) {
         let (ours, theirs) = (case.cost::<Ours>(), case.cost::<Theirs>());
-        let (node, openraft) = (case.cost_of_node(), case.cost_of_openraft());
+        let (clients, many) = (Batching::Clients, Batching::WriteMany);
+        let (node, openraft) = (case.cost_of_node(), case.cost_of_openraft(clients));
         let name = case.name();
         let whole = format!("{name}, whole node");
         let pairs = [
             (&name, PEER, ours, theirs),
             (&name, SKIPPING_PEER, ours, case.cost::<Theirs<true>>()),
-            (&name, openraft_cluster::NAME, ours, openraft),
-            (&whole, openraft_cluster::NAME, node, openraft),
+            (&name, clients.name(), ours, openraft),
+            (&whole, clients.name(), node, openraft),
+            (&whole, many.name(), node, case.cost_of_openraft(many)),
         ];
         for (name, peer, ours, theirs) in pairs {
             let figure = |what: &str, pair| {

@@ -3,13 +3,15 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use futures_lite::{Stream, StreamExt};
 use openraft::EmptyNode;
-use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
 
 use super::{Raft, Types};
 
@@ -34,6 +36,10 @@ impl Router {
         self.0.nodes.get().map_or(&[], Vec::as_slice)
     }
 
+    fn count_call(&self) {
+        self.0.calls.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Returns and resets the RPC count.
     pub fn take_calls(&self) -> u64 {
         self.0.calls.swap(0, Ordering::Relaxed)
@@ -47,10 +53,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    fn call(&self) -> &Raft {
-        self.router.0.calls.fetch_add(1, Ordering::Relaxed);
-        let index = usize::try_from(self.to).expect("a small number");
-        &self.router.nodes()[index]
+    fn node(&self) -> &Raft {
+        &self.router.nodes()[usize::try_from(self.to).expect("a small number")]
     }
 }
 
@@ -63,33 +67,56 @@ impl RaftNetworkFactory<Types> for Router {
     }
 }
 
-type RpcFailure<E> = RPCError<u64, EmptyNode, E>;
+type RpcResult<T> = Result<T, RPCError<Types>>;
 
-impl RaftNetwork<Types> for Connection {
+/// A node fails only when the cluster shuts down.
+fn stopped(error: impl std::error::Error + 'static) -> RPCError<Types> {
+    Unreachable::new(&error).into()
+}
+
+impl RaftNetworkV2<Types> for Connection {
+    type SnapshotData = !;
+
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RpcFailure<RaftError<u64>>> {
-        let answer = self.call().append_entries(request).await;
-        answer.map_err(|error| RemoteError::new(self.to, error).into())
+    ) -> RpcResult<AppendResult<Types>> {
+        self.router.count_call();
+        self.node().append_entries(request).await.map_err(stopped)
     }
 
-    async fn install_snapshot(
-        &mut self,
-        _: InstallSnapshotRequest<Types>,
+    /// Pipelines appends. The default waits for each answer before it sends the next request.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
         _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, RpcFailure<RaftError<u64, InstallSnapshotError>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<Types>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        unreachable!("there are no snapshots")
+        let router = self.router.clone();
+        let requests = requests.inspect(move |_| router.count_call());
+        let answers = self.node().stream_append(requests);
+        Box::pin(async { Ok(answers.map(|answer| answer.map_err(stopped)).boxed()) })
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
+        request: VoteRequest<Types>,
         _: RPCOption,
-    ) -> Result<VoteResponse<u64>, RpcFailure<RaftError<u64>>> {
-        let answer = self.call().vote(request).await;
-        answer.map_err(|error| RemoteError::new(self.to, error).into())
+    ) -> RpcResult<VoteResponse<Types>> {
+        self.router.count_call();
+        self.node().vote(request).await.map_err(stopped)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        _: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, !>,
+        _: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        snapshot.snapshot
     }
 }

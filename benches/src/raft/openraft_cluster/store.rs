@@ -1,19 +1,18 @@
 //! An in-memory log whose writes complete immediately, and a state machine that keeps no data.
 
 use std::fmt::Debug;
-use std::io::Cursor;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage, RaftStateMachine, Snapshot};
-use openraft::{
-    EmptyNode, Entry, EntryPayload, LogId, OptionalSend, RaftLogReader, RaftSnapshotBuilder,
-    SnapshotMeta, StorageError, StoredMembership, Vote,
+use futures_lite::{Stream, StreamExt};
+use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine};
+use openraft::type_config::alias::{
+    EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StoredMembership};
 
 use super::Types;
-
-type StorageResult<T> = Result<T, StorageError<u64>>;
 
 /// Entries from index 0 on.
 #[derive(Clone, Default)]
@@ -21,8 +20,8 @@ pub struct Log(Arc<Mutex<LogData>>);
 
 #[derive(Default)]
 struct LogData {
-    vote: Option<Vote<u64>>,
-    entries: Vec<Entry<Types>>,
+    vote: Option<VoteOf<Types>>,
+    entries: Vec<EntryOf<Types>>,
 }
 
 impl Log {
@@ -36,10 +35,10 @@ fn position(index: u64) -> usize {
 }
 
 impl RaftLogReader<Types> for Log {
-    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
-    ) -> StorageResult<Vec<Entry<Types>>> {
+    ) -> io::Result<Vec<EntryOf<Types>>> {
         let locked = self.locked();
         let from = match range.start_bound() {
             Bound::Included(first) => position(*first),
@@ -54,12 +53,16 @@ impl RaftLogReader<Types> for Log {
         let to = to.min(locked.entries.len());
         Ok(locked.entries.get(from..to).unwrap_or_default().to_vec())
     }
+
+    async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
+        Ok(self.locked().vote)
+    }
 }
 
 impl RaftLogStorage<Types> for Log {
     type LogReader = Log;
 
-    async fn get_log_state(&mut self) -> StorageResult<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         Ok(LogState {
             last_purged_log_id: None,
             last_log_id: self.locked().entries.last().map(|entry| entry.log_id),
@@ -70,31 +73,28 @@ impl RaftLogStorage<Types> for Log {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> StorageResult<()> {
+    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
         self.locked().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> StorageResult<Option<Vote<u64>>> {
-        Ok(self.locked().vote)
-    }
-
-    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> StorageResult<()>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        I: IntoIterator<Item = EntryOf<Types>> + Send,
+        I::IntoIter: Send,
     {
         self.locked().entries.extend(entries);
-        flushed.log_io_completed(Ok(()));
+        flushed.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<u64>) -> StorageResult<()> {
-        self.locked().entries.truncate(position(from.index));
+    async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
+        let kept = last.map_or(0, |last| position(last.index) + 1);
+        self.locked().entries.truncate(kept);
         Ok(())
     }
 
-    async fn purge(&mut self, _: LogId<u64>) -> StorageResult<()> {
+    async fn purge(&mut self, _: LogIdOf<Types>) -> io::Result<()> {
         unreachable!("{NO_SNAPSHOTS}")
     }
 }
@@ -104,26 +104,25 @@ const NO_SNAPSHOTS: &str = "there are no snapshots";
 /// Tracks only the last applied entry and the membership.
 #[derive(Default)]
 pub struct NullStateMachine {
-    applied: Option<LogId<u64>>,
-    members: StoredMembership<u64, EmptyNode>,
+    applied: Option<LogIdOf<Types>>,
+    members: StoredMembershipOf<Types>,
 }
 
 impl RaftStateMachine<Types> for NullStateMachine {
+    type SnapshotData = !;
     type SnapshotBuilder = NoSnapshots;
 
     async fn applied_state(
         &mut self,
-    ) -> StorageResult<(Option<LogId<u64>>, StoredMembership<u64, EmptyNode>)> {
+    ) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
         Ok((self.applied, self.members.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> StorageResult<Vec<()>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<Types>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
     {
-        let mut answers = Vec::new();
-        for entry in entries {
+        while let Some((entry, responder)) = entries.try_next().await? {
             self.applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
@@ -132,28 +131,22 @@ impl RaftStateMachine<Types> for NullStateMachine {
                     self.members = StoredMembership::new(self.applied, members);
                 }
             }
-            answers.push(());
+            if let Some(responder) = responder {
+                responder.send(());
+            }
         }
-        Ok(answers)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> NoSnapshots {
         NoSnapshots
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> StorageResult<Box<Cursor<Vec<u8>>>> {
-        unreachable!("{NO_SNAPSHOTS}")
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, data: !) -> io::Result<()> {
+        data
     }
 
-    async fn install_snapshot(
-        &mut self,
-        _: &SnapshotMeta<u64, EmptyNode>,
-        _: Box<Cursor<Vec<u8>>>,
-    ) -> StorageResult<()> {
-        unreachable!("{NO_SNAPSHOTS}")
-    }
-
-    async fn get_current_snapshot(&mut self) -> StorageResult<Option<Snapshot<Types>>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, !>>> {
         Ok(None)
     }
 }
@@ -162,7 +155,9 @@ impl RaftStateMachine<Types> for NullStateMachine {
 pub struct NoSnapshots;
 
 impl RaftSnapshotBuilder<Types> for NoSnapshots {
-    async fn build_snapshot(&mut self) -> StorageResult<Snapshot<Types>> {
+    type SnapshotData = !;
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, !>> {
         unreachable!("{NO_SNAPSHOTS}")
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::CryptoProvider;
+use quorate_runtime::tls::provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -13,10 +13,6 @@ use super::super::certificates::NodeCertificate;
 
 /// The ALPN protocol, which QUIC requires.
 const PROTOCOL: &[u8] = b"bench";
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
 
 impl NodeCertificate {
     fn roots(&self) -> Arc<RootCertStore> {
