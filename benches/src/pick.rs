@@ -4,7 +4,6 @@
 //! sending a request, so it drives a service that answers at once, which takes 2 ns by itself.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::hint::black_box;
 use std::net::SocketAddr;
@@ -112,10 +111,10 @@ struct NoopService;
 
 impl Service<()> for NoopService {
     type Response = ();
-    type Error = Infallible;
-    type Future = Ready<Result<(), Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<(), !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

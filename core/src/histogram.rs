@@ -21,7 +21,7 @@ impl Histogram {
     /// Counts a duration `times` times.
     pub fn add(&mut self, duration: Duration, times: u64) {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let magnitude = (u64::BITS - micros.leading_zeros()) as usize;
+        let magnitude = micros.bit_width() as usize;
         self.buckets[magnitude.min(Self::BUCKETS - 1)] += times;
         self.sum_us = self.sum_us.saturating_add(micros.saturating_mul(times));
     }

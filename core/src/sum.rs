@@ -7,10 +7,10 @@ pub(crate) type Sum = fn(&[u8]) -> u32;
 
 /// CRC-32C, which finds every error of a few bits: for the log and for snapshots.
 pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
-    #[cfg(feature = "simd")]
-    return crc32c::crc32c(bytes);
-    #[cfg(not(feature = "simd"))]
-    crc32c_by_table(bytes)
+    cfg_select! {
+        feature = "simd" => crc32c::crc32c(bytes),
+        _ => crc32c_by_table(bytes),
+    }
 }
 
 #[cfg(any(test, not(feature = "simd")))]

@@ -607,7 +607,7 @@ fn snapshot_does_not_reject_a_removed_node_that_it_names_as_voter() {
     cluster.run_until(10_000, "all know each other", all_alive);
     cluster.cut_off([5]);
     // In a pause, the removed n4 keeps its vote.
-    let (node, lasts) = (NodeId(4), std::time::Duration::from_secs(600));
+    let (node, lasts) = (NodeId(4), std::time::Duration::from_mins(10));
     for command in [
         control::Command::Placement(control::PlacementCommand::Pause { lasts }),
         control::Command::ChangeVoters(VoterChange::add(node)),

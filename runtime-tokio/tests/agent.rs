@@ -701,7 +701,7 @@ async fn program_starts_again_after_its_agent_was_frozen_during_a_pause() {
     cluster.start_agent(WRITER, Stdio::null());
     let has_started = async || fs::remove_file(cluster.file("started")).is_ok();
     cluster.until("it starts", has_started).await;
-    let paused = cluster.node.pause_placement(Duration::from_secs(600)).await;
+    let paused = cluster.node.pause_placement(Duration::from_mins(10)).await;
     paused.expect("a quorum");
     let agent = Pid::from_child(cluster.agent.as_ref().expect("it runs"));
     kill_process(agent, Signal::STOP).expect("it is ours");

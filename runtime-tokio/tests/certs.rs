@@ -78,7 +78,7 @@ fn certs_renew_keeps_names_and_keys() {
     let new = certificate().remove(0);
     assert_eq!((&new.names, key()), (&old.names, old_key));
     assert_ne!(new.serial, old.serial);
-    let ten_days = Duration::from_secs(10 * 24 * 3600);
+    let ten_days = Duration::from_hours(10 * 24);
     assert!(new.valid_until >= old.valid_until + ten_days);
 }
 
@@ -216,7 +216,7 @@ async fn operator_administers_a_cluster_from_the_command_line() {
     assert!(is_done && text.contains(&other.to_string()), "{text}");
     let mut pauses = Vec::new();
     for _ in 0..2 {
-        let pause = first.pause_placement(Duration::from_secs(600)).await;
+        let pause = first.pause_placement(Duration::from_mins(10)).await;
         pauses.push(pause.expect("it is decided").0);
     }
     let end = |pause| format!("pause {address} --end {pause}");

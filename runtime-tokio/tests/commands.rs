@@ -143,7 +143,7 @@ async fn status_shows_a_pause_and_drains() {
         text.contains("drains   n2") && !text.contains("paused"),
         "{text}"
     );
-    let paused = cluster.nodes[0].pause_placement(Duration::from_secs(600));
+    let paused = cluster.nodes[0].pause_placement(Duration::from_mins(10));
     paused.await.expect("a quorum");
     let text = cluster.ask("status", "").await.expect("it answers");
     assert!(
@@ -179,10 +179,9 @@ impl Participant for FailingCommits {
     }
 
     async fn commit(&self, _: TransactionId) -> Result<(), String> {
-        match self.0.load(Ordering::Relaxed) {
-            true => Ok(()),
-            false => Err("the disk is busy".into()),
-        }
+        self.0
+            .load(Ordering::Relaxed)
+            .ok_or_else(|| "the disk is busy".into())
     }
 
     async fn abort(&self, _: TransactionId) -> Result<(), String> {
@@ -199,7 +198,7 @@ async fn drain_waits_for_a_prepared_transaction() {
     let may_commit = Arc::new(AtomicBool::new(false));
     let cluster = Cluster::built(2, |builder| {
         let builder = builder.participant(FailingCommits(may_commit.clone()));
-        builder.configure(|it| it.membership.leave_timeout = Duration::from_secs(600))
+        builder.configure(|it| it.membership.leave_timeout = Duration::from_mins(10))
     })
     .await;
     let second = &cluster.nodes[1];
@@ -268,7 +267,7 @@ async fn repeated_drain_fails_while_the_successor_of_its_role_is_silent() {
     let holder = || node(old).role("writer").holder().map(|it| it.node);
     let new = wait_for_status(node(old), |_| holder().filter(|it| *it != old)).await;
     // The pause keeps the role on the successor after it has stopped.
-    let paused = node(old).pause_placement(Duration::from_secs(600)).await;
+    let paused = node(old).pause_placement(Duration::from_mins(10)).await;
     paused.expect("a quorum");
     node(new).shutdown().await;
     wait_for_status(node(old), |it| it.leader.filter(|it| *it != new)).await;
@@ -296,7 +295,7 @@ async fn drain_succeeds_if_a_healthy_learner_takes_over_its_role() {
     let demotion = format!("--remove {learner}");
     cluster.ask("voters", &demotion).await.expect("a quorum");
     // During the pause only the test moves the role.
-    let paused = holder.pause_placement(Duration::from_secs(600)).await;
+    let paused = holder.pause_placement(Duration::from_mins(10)).await;
     paused.expect("a quorum");
     let role = holder.role("writer");
     role.create(Placement::Voter).await.expect("a quorum");
@@ -370,7 +369,7 @@ async fn drain_of_a_holder_during_a_pause_needs_force() {
     let held = with_timeout(&TokioRuntime::default(), "the role", role.acquired()).await;
     let held = held.expect("it runs");
     cluster.ask("drain", "n2 --end").await.expect("a quorum");
-    let paused = first.pause_placement(Duration::from_secs(600)).await;
+    let paused = first.pause_placement(Duration::from_mins(10)).await;
     paused.expect("a quorum");
     let refused = cluster.ask("drain", "n1 --timeout 1s").await;
     let text = refused.expect_err("it holds the role");

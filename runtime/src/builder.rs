@@ -433,7 +433,7 @@ impl<S: Runtime> Builder<S> {
         } = from_file;
         let recording = recording.or(from_file.recording);
         let discovery = discovery.unwrap_or(from_file.discovery);
-        let mut problems = recording.as_ref().map_or(Vec::new(), Recording::problems);
+        let mut problems = recording.as_ref().map_or_default(Recording::problems);
         problems.extend(discovery.problems());
         let default_address = config.address;
         for adjust in adjustments {
@@ -505,7 +505,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 pub fn effective_config(home: impl Into<PathBuf>) -> Result<String, StartError> {
     let (_, from_file) = read_files(home.into(), None, ([127, 0, 0, 1], 7000).into())?;
     let recording = from_file.recording.as_ref();
-    let mut problems = recording.map_or(Vec::new(), Recording::problems);
+    let mut problems = recording.map_or_default(Recording::problems);
     problems.extend(from_file.discovery.problems());
     match from_file.config.validate() {
         Err(error) => problems.extend(error.problems),

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::iter::repeat_n;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -728,7 +729,7 @@ async fn register_connections<S: Runtime>(
     driver_events: Receiver<DriverEvent>,
 ) {
     // The runtime may end before the client. No timeout would then end a request.
-    let _with_the_runtime = StopOnDrop(&context);
+    let _with_the_runtime = DropGuard::new(&*context, stop);
     while let Some(Ok(driver_event)) = context.tasks.until_stopped(driver_events.recv()).await {
         if let DriverEvent::LinkUp {
             connection,
@@ -751,18 +752,14 @@ async fn register_connections<S: Runtime>(
 
 impl<S: Runtime> Drop for Inner<S> {
     fn drop(&mut self) {
-        drop(StopOnDrop(&self.context));
+        stop(&self.context);
     }
 }
 
 /// Ends the tasks of a client, and fails its requests.
-struct StopOnDrop<'a, S: Runtime>(&'a NodeContext<S>);
-
-impl<S: Runtime> Drop for StopOnDrop<'_, S> {
-    fn drop(&mut self) {
-        self.0.stop();
-        self.0.close_subscribers();
-    }
+fn stop<S: Runtime>(context: &NodeContext<S>) {
+    context.stop();
+    context.close_subscribers();
 }
 
 /// Fails unless the snapshot holds every replicated state as of its last entry.

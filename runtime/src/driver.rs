@@ -7,7 +7,6 @@
 //! leave.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -88,15 +87,15 @@ pub(crate) struct DriverParts<S: Runtime> {
     pub(crate) mailbox: Receiver<DriverEvent>,
     pub(crate) calls: Receiver<DriverEvent>,
     /// Closes when the last handle is dropped.
-    pub(crate) handles: Receiver<Infallible>,
+    pub(crate) handles: Receiver<!>,
     /// Closes when all tasks of the context have ended.
-    pub(crate) tasks: Receiver<Infallible>,
+    pub(crate) tasks: Receiver<!>,
     pub(crate) wal_writer: Sender<Batch>,
     /// Closes when the task of the WAL writer has ended.
-    pub(crate) wal_writer_finished: Receiver<Infallible>,
+    pub(crate) wal_writer_finished: Receiver<!>,
     pub(crate) recorder: Recorder,
     /// Closes when the recorder's task has ended.
-    pub(crate) recorder_finished: Receiver<Infallible>,
+    pub(crate) recorder_finished: Receiver<!>,
     /// The listener for peers, kept here until the node has started.
     pub(crate) listener: Option<S::Listener>,
     /// The HTTP listeners, also kept here until the node has started.

@@ -14,7 +14,6 @@ mod state;
 pub(crate) mod traffic;
 pub(crate) mod transactions;
 
-use std::convert::Infallible;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -115,9 +114,9 @@ struct Running<S: Runtime> {
     listens_on: SocketAddr,
     http: HttpConfig,
     /// Closes when the node has stopped.
-    finished: Receiver<Infallible>,
+    finished: Receiver<!>,
     /// Dropped with the last handle, which stops the driver.
-    _handles: Sender<Infallible>,
+    _handles: Sender<!>,
 }
 
 impl<S: Runtime> Clone for ClusterNetworkManager<S> {

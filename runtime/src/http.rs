@@ -26,7 +26,6 @@ mod request;
 mod response;
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -182,7 +181,7 @@ async fn accept<S: Runtime, F: Future<Output = ()> + Send + 'static>(
     serve: impl Fn(S::Reader, S::Writer) -> F + Send,
 ) {
     // Dropping a token ends its connection.
-    let mut tokens: VecDeque<Sender<Infallible>> = VecDeque::new();
+    let mut tokens: VecDeque<Sender<!>> = VecDeque::new();
     loop {
         let stream = match context.tasks.accept(listener).await {
             None => return,
@@ -201,7 +200,7 @@ async fn accept<S: Runtime, F: Future<Output = ()> + Send + 'static>(
         if tokens.len() >= CONNECTIONS_MAX {
             tokens.pop_front();
         }
-        let (token, ended) = async_channel::bounded::<Infallible>(1);
+        let (token, ended) = async_channel::bounded::<!>(1);
         tokens.push_back(token);
         // The system would otherwise keep an unread response for minutes after the close.
         #[cfg(target_os = "linux")]

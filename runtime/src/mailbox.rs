@@ -1,6 +1,5 @@
 //! The mailbox of the driver: the events that the other tasks and the host send to the node.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -51,7 +50,7 @@ pub(crate) enum DriverEvent {
         link: LinkId,
         message: Message,
         /// The marker of the connection's [`Window`], if this message carries it.
-        _marker: Option<oneshot::Sender<Infallible>>,
+        _marker: Option<oneshot::Sender<!>>,
     },
     Persisted(Lsn),
     DiskStalled,
@@ -71,12 +70,12 @@ pub(crate) enum DriverEvent {
 pub(crate) struct Window {
     messages: usize,
     bytes: usize,
-    last: Option<oneshot::Receiver<Infallible>>,
+    last: Option<oneshot::Receiver<!>>,
 }
 
 impl Window {
     /// Waits until a message of `len` bytes may follow. Returns the marker if it is to carry one.
-    pub(crate) async fn admit(&mut self, len: usize) -> Option<oneshot::Sender<Infallible>> {
+    pub(crate) async fn admit(&mut self, len: usize) -> Option<oneshot::Sender<!>> {
         self.messages += 1;
         self.bytes += len;
         if self.messages < WINDOW_MESSAGES && self.bytes < WINDOW_BYTES {

@@ -1,6 +1,5 @@
 //! The parts that the tasks of one node share. Each part guards its own state.
 
-use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -139,7 +138,7 @@ pub(crate) struct NodeContextParts<S: Runtime> {
 
 impl<S: Runtime> NodeContext<S> {
     /// Returns a context, and a channel that closes when its tasks have ended.
-    pub(crate) fn new(parts: NodeContextParts<S>) -> (Arc<NodeContext<S>>, Receiver<Infallible>) {
+    pub(crate) fn new(parts: NodeContextParts<S>) -> (Arc<NodeContext<S>>, Receiver<!>) {
         let (tasks, finished) = Tasks::new(parts.runtime.clone());
         let runtime = parts.runtime.clone();
         let limiter = ConnectionLimiter::new(&parts.transport);

@@ -14,7 +14,6 @@
 
 mod file;
 
-use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -141,7 +140,7 @@ pub(crate) fn launch<S: Runtime>(
     recording: Option<Recording>,
     start: Start,
     recorder_token: &Arc<()>,
-) -> (Recorder, Receiver<Infallible>) {
+) -> (Recorder, Receiver<!>) {
     let (token, finished) = async_channel::bounded(1);
     let Some(recording) = recording else {
         return (Recorder { active: None }, finished);

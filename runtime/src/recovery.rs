@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn generation_exceeds_lost_epochs_although_the_clock_is_not_set() {
-        let (day, last) = (Duration::from_secs(86_400), Generation(86_400_000_000));
+        let (day, last) = (Duration::from_hours(24), Generation(86_400_000_000));
         let lost_epoch = last.0 + 1_000_000_000;
         for now in [UNIX_EPOCH - day, UNIX_EPOCH, UNIX_EPOCH + 2 * day] {
             assert!(next_generation(last, now).0 > lost_epoch, "{now:?}");

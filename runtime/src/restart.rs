@@ -1,6 +1,7 @@
 //! Restarts a node when its turn comes in a rolling restart.
 
 use std::fmt;
+use std::mem::DropGuard;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -130,21 +131,15 @@ pub(crate) async fn run<S: Runtime>(
     if context.submit(DriverEvent::Shutdown).await.is_none() {
         return;
     }
-    let _when_stopped = RestartOnDrop(method);
-    while events.next().await.is_some() {}
-}
-
-/// Restarts the process when its task ends, or is dropped: a host's `main` may return as soon as it
-/// sees the node stop, and tokio then drops all tasks.
-struct RestartOnDrop(RestartMethod);
-
-impl Drop for RestartOnDrop {
-    fn drop(&mut self) {
-        if matches!(self.0, RestartMethod::Exec) {
+    // Also if this task is dropped: a host's `main` may return as soon as it sees the node stop, and
+    // tokio then drops all tasks.
+    let _restarts = DropGuard::new(method, |method| {
+        if matches!(method, RestartMethod::Exec) {
             exec();
         }
         std::process::exit(RESTART_EXIT_CODE);
-    }
+    });
+    while events.next().await.is_some() {}
 }
 
 /// The path of the program and its working directory when its first node was built. An upgrade puts

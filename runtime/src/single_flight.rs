@@ -4,7 +4,6 @@
 //! result of that task, so dropping one of them does not affect the others.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use async_channel::{Receiver, Sender};
@@ -19,13 +18,13 @@ pub(crate) struct SingleFlight<K, T> {
 pub(crate) struct Attempt<T> {
     result: Arc<OnceLock<T>>,
     /// Closes when the attempt ends.
-    done: Receiver<Infallible>,
+    done: Receiver<!>,
 }
 
 /// The working side of an attempt. Dropping it ends the attempt without a result.
 pub(crate) struct Completer<T> {
     result: Arc<OnceLock<T>>,
-    _done: Sender<Infallible>,
+    _done: Sender<!>,
 }
 
 impl<K: Ord, T: Clone> SingleFlight<K, T> {

@@ -1,6 +1,5 @@
 //! The tasks of one node: how they start, and how they learn that it stops.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -21,12 +20,12 @@ pub(crate) struct Tasks<S> {
     is_stopping: AtomicBool,
     stopping: Event,
     /// Each task holds a clone; the channel closes when all tasks have ended.
-    token: Mutex<Option<Sender<Infallible>>>,
+    token: Mutex<Option<Sender<!>>>,
 }
 
 impl<S: Runtime> Tasks<S> {
     /// Also returns a channel that closes when all tasks have ended after [`Tasks::stop`].
-    pub(crate) fn new(runtime: S) -> (Tasks<S>, Receiver<Infallible>) {
+    pub(crate) fn new(runtime: S) -> (Tasks<S>, Receiver<!>) {
         let (token, finished) = async_channel::bounded(1);
         let tasks = Tasks {
             runtime,
@@ -98,7 +97,7 @@ impl<S: Runtime> Tasks<S> {
         None
     }
 
-    fn token(&self) -> MutexGuard<'_, Option<Sender<Infallible>>> {
+    fn token(&self) -> MutexGuard<'_, Option<Sender<!>>> {
         self.token.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -107,11 +106,7 @@ impl<S: Runtime> Tasks<S> {
 ///
 /// An unboxed task would be stored twice, and the driver's would overflow the stack on its way. The
 /// box also hides the type, for each of which the executor would be compiled again.
-pub(crate) fn spawn_holding<S: Runtime, T: 'static>(
-    runtime: &S,
-    task: Boxed<T>,
-    token: Sender<Infallible>,
-) {
+pub(crate) fn spawn_holding<S: Runtime, T: 'static>(runtime: &S, task: Boxed<T>, token: Sender<!>) {
     runtime.spawn(async move {
         let _result = task.await;
         drop(token);

@@ -351,7 +351,7 @@ mod tests {
 
             fn check(&self) -> Result<(), String> {
                 let has_failed = HAS_FAILED.swap(true, Ordering::Relaxed);
-                has_failed.then_some(()).ok_or("only once".into())
+                has_failed.ok_or("only once".into())
             }
         }
 

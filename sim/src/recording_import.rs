@@ -241,8 +241,7 @@ fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ImportError> {
 
 /// Checks that all boots belong to one cluster and that none appears twice.
 fn check(boots: &[ReplayedBoot]) -> Result<(), ImportError> {
-    for pair in boots.windows(2) {
-        let pair = [&pair[0], &pair[1]];
+    for pair in boots.array_windows::<2>().map(|it| it.each_ref()) {
         let files = pair.map(|it| it.info.file.clone());
         let [boot, next] = pair.map(|it| it.info.boot);
         if boot == next {

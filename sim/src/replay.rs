@@ -53,7 +53,7 @@ pub fn span(text: &str) -> Result<u64, String> {
 /// # Errors
 /// The text is not a node id.
 pub fn node(text: &str) -> Result<NodeId, String> {
-    let number = text.strip_prefix('n').unwrap_or(text).parse();
+    let number = text.trim_prefix('n').parse();
     number
         .map(NodeId)
         .map_err(|_| format!("`{text}` is not a node; write n3"))

@@ -15,7 +15,7 @@ use quorate_sim::plan::Plan;
 use quorate_sim::{mutants, shrink, swarm};
 
 /// Far more than any mutant needs, so that a slow machine does not fail the test.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_mins(5);
 
 /// How many seeds are tried when the one in the table no longer catches a mutant.
 const SEEDS_MAX: u64 = 3_000;

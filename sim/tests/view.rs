@@ -295,7 +295,7 @@ fn open(browser: &Path, name: &str, html: &str, address: &str, flag: &str) -> St
         .arg(format!("file://{}{address}", file.display()))
         .output()
         .expect("the browser starts");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 fn selftest(dom: &str) -> &str {

@@ -56,7 +56,7 @@ fn config(node: usize) -> ChitchatConfig {
         listen_addr,
         seed_nodes: vec![format!("127.0.0.1:{}", port(0))],
         failure_detector_config: FailureDetectorConfig::default(),
-        marked_for_deletion_grace_period: Duration::from_secs(3600),
+        marked_for_deletion_grace_period: Duration::from_hours(1),
         catchup_callback: None,
         extra_liveness_predicate: None,
         protocol_version: ProtocolVersion::V1,

@@ -126,6 +126,6 @@ where
     killed.await.expect("it is killed");
     let mut all: Vec<Instant> = tasks.join_all().await.into_iter().flatten().collect();
     all.sort_unstable();
-    let gaps = all.windows(2).map(|pair| pair[1] - pair[0]);
+    let gaps = all.array_windows().map(|[last, next]| *next - *last);
     gaps.max().unwrap_or(duration)
 }

@@ -9,7 +9,7 @@ use crate::id::Peer;
 use crate::time::{Time, Timers};
 
 /// A key expires after this long without a request.
-pub const AFFINITY_IDLE: Duration = Duration::from_secs(3600);
+pub const AFFINITY_IDLE: Duration = Duration::from_hours(1);
 /// The maximum number of keys. A further key evicts the one that has been idle longest.
 pub const AFFINITY_MAX: usize = 65_536;
 

@@ -161,7 +161,7 @@ fn matches_by_name(snapshot: &Snapshot) -> BTreeMap<&str, Vec<Match<'_>>> {
     // From the offers to the rows: to ask each offer for each row would take quadratic time.
     for (node, target) in targets.iter().enumerate() {
         for (name, role) in &target.offer.tables {
-            let fitting = rows.range_mut(name.strip_suffix('*').unwrap_or(name)..);
+            let fitting = rows.range_mut(name.trim_suffix('*')..);
             let fitting = fitting.take_while(|(row, _)| *row == name || is_prefix(name, row));
             for (row, matches) in fitting {
                 let fit = if row == name { usize::MAX } else { name.len() };

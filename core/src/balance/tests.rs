@@ -344,7 +344,7 @@ fn node_that_hangs_does_not_look_idle_when_its_callers_give_up() {
         drop(table.begin_at(2));
         drop(given_up);
         assert_eq!(table.shares(&ANY(), 100, 2), [100, 0]);
-        table.now = table.now + Duration::from_secs(120);
+        table.now = table.now + Duration::from_mins(2);
         table.done(1, Duration::from_millis(5), None);
         table.learn([]);
     }

@@ -346,7 +346,7 @@ impl Command {
             | Command::Bootstrap { .. }
             | Command::Recover { .. } => true,
         };
-        fits.then_some(()).ok_or(Refused::OutOfBounds)
+        fits.ok_or(Refused::OutOfBounds)
     }
 }
 

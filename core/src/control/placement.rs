@@ -30,7 +30,7 @@ pub const DRAINING_MAX: usize = 1024;
 /// The lease of a boot that has announced none. All versions must agree on it.
 pub(super) const LEASE_DEFAULT: Duration = Duration::from_secs(3);
 /// The longest lease.
-pub(super) const LEASE_MAX: Duration = Duration::from_secs(600);
+pub(super) const LEASE_MAX: Duration = Duration::from_mins(10);
 /// Boots whose lease the state holds: enough for the holders of all roles, and all voters.
 const LEASES_MAX: usize = ROLES_MAX + 64;
 

@@ -41,10 +41,8 @@ impl<T> Gate<T> {
 
     /// Drops the last item if it waits for the last record written and `is_superseded`.
     pub fn drop_last_if(&mut self, is_superseded: impl FnOnce(&T) -> bool) {
-        let last = self.held.back().filter(|(lsn, _)| *lsn == self.written);
-        if last.is_some_and(|(_, item)| is_superseded(item)) {
-            self.held.pop_back();
-        }
+        self.held
+            .pop_back_if(|(lsn, item)| *lsn == self.written && is_superseded(item));
     }
 
     /// All records up to `lsn` are durable. A number beyond what was written is ignored.

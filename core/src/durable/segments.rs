@@ -52,7 +52,7 @@ impl Segment {
     /// The first record of the segment of that name.
     #[must_use]
     pub fn parse_name(name: &str) -> Option<Lsn> {
-        let digits = name.strip_prefix("quorate-")?.strip_suffix(".wal")?;
+        let digits = name.strip_circumfix("quorate-", ".wal")?;
         let first = u64::from_str_radix(digits, 16).ok().map(Lsn)?;
         (Segment::name(first) == name).then_some(first)
     }

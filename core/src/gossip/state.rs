@@ -195,13 +195,13 @@ impl NodeState {
 fn check_key(key: &str) -> Result<(), StateRefused> {
     let is_sound =
         !key.is_empty() && key.len() <= KEY_BYTES_MAX && !key.chars().any(char::is_control);
-    is_sound.then_some(()).ok_or(StateRefused::Key)
+    is_sound.ok_or(StateRefused::Key)
 }
 
 /// Refuses the keys that belong to Quorate itself.
 pub(super) fn check_not_reserved(key: &str) -> Result<(), StateRefused> {
     let is_reserved = key.starts_with(RESERVED_PREFIX);
-    (!is_reserved).then_some(()).ok_or(StateRefused::Reserved)
+    (!is_reserved).ok_or(StateRefused::Reserved)
 }
 
 /// Why a write of the host is refused.

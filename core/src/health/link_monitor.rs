@@ -59,7 +59,7 @@ pub(super) const PROBES_MAX: usize = 20;
 /// The same beyond a mesh, where a probe would keep up unused connections.
 pub(super) const PROBES_BEYOND_MESH: usize = 2;
 /// The best time is that of this span and the one before.
-const BEST_SPAN: Duration = Duration::from_secs(1800);
+const BEST_SPAN: Duration = Duration::from_mins(30);
 
 /// A link enters the state below the first quality, and recovers from it at the second.
 const DEGRADED: (u32, u32) = (700, 800);
@@ -843,7 +843,7 @@ mod tests {
             .filter_map(|(check, findings)| Some((check, findings.changed.first()?.state)));
         let (check, state) = changes.last().expect("the slow probes count");
         assert_eq!(state, LinkState::Good);
-        assert!(INTERVAL * (check - 101) <= Duration::from_secs(180));
+        assert!(INTERVAL * (check - 101) <= Duration::from_mins(3));
     }
 
     #[test]

@@ -70,7 +70,7 @@ pub const LINKS_MAX: usize = 128;
 /// The shortest time between two publications of the links while no link changes state.
 const LINKS_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest time between two publications of the links.
-const LINKS_INTERVAL_MAX: Duration = Duration::from_secs(600);
+const LINKS_INTERVAL_MAX: Duration = Duration::from_mins(10);
 /// The gossip key under which a node publishes the members it cannot reach.
 pub const UNREACHABLE_KEY: &str = "quorate/unreachable";
 /// The most nodes on one list. If more are unreachable, a node publishes the lowest ids.
@@ -84,7 +84,7 @@ const EARLY_RELAY_DIVISOR: u32 = 16;
 /// The most measurements taken from one input.
 const MEASUREMENTS_MAX: usize = 1024;
 /// A lost member that does not return counts as removed after this time.
-const LOST_FOR: Duration = Duration::from_secs(3600);
+const LOST_FOR: Duration = Duration::from_hours(1);
 
 settings! {
     /// The configuration of health.

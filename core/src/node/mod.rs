@@ -739,7 +739,7 @@ impl Node {
     /// Changes this node's offer for load distribution, and publishes it by gossip.
     fn change_offer(&mut self, change: balance::Change) -> Result<u64, Refusal> {
         let published = self.gossip.value(self.me, OFFER_KEY);
-        let mut offer = published.map_or_else(Offer::default, |bytes| Offer::decode(bytes));
+        let mut offer = published.map_or_default(|bytes| Offer::decode(bytes));
         offer.apply(change);
         let offer = offer.encode().map_err(Refusal::State)?;
         let (now, key) = (self.now, OFFER_KEY.into());

@@ -268,7 +268,7 @@ impl Advisor {
             return;
         }
         if verdict != Verdict::Wait && self.is_stopped != (verdict == Verdict::Stop) {
-            self.is_stopped = !self.is_stopped;
+            self.is_stopped.toggle();
             out.push(Output::Notify(Notice::Advice {
                 verdict,
                 strategy: self.strategy,

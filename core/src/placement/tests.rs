@@ -1896,7 +1896,7 @@ mod sessions {
         apply_next(&mut fixture, Command::Sessions(SessionCommand::Start));
         targets(&mut fixture, 0);
         let before = fixture.owners.state.buckets().all().clone();
-        let lasts = Duration::from_secs(600);
+        let lasts = Duration::from_mins(10);
         apply_next(
             &mut fixture,
             Command::Placement(PlacementCommand::Pause { lasts }),
@@ -1922,7 +1922,7 @@ mod sessions {
         step(&mut fixture, 0, alive(peer(1, 1)));
         apply_next(&mut fixture, Command::Sessions(SessionCommand::Start));
         targets(&mut fixture, 0);
-        let lasts = Duration::from_secs(600);
+        let lasts = Duration::from_mins(10);
         apply_next(
             &mut fixture,
             Command::Placement(PlacementCommand::Pause { lasts }),

@@ -239,11 +239,8 @@ impl LeaderState {
     /// Refuses the reads that have waited for too long (I2). The oldest is first.
     pub(super) fn expire_reads(&mut self, now: Time, config: &Config, out: &mut Vec<Output>) {
         let timeout = config.election_timeout_max * READ_TIMEOUT_FACTOR;
-        while let Some(Read { reader, came, .. }) = self.reads.front().copied()
-            && now.since(came) >= timeout
-        {
-            self.reads.pop_front();
-            out.push(reader.answer(Err(Unconfirmed::Late)));
+        while let Some(read) = self.reads.pop_front_if(|it| now.since(it.came) >= timeout) {
+            out.push(read.reader.answer(Err(Unconfirmed::Late)));
         }
     }
 

@@ -825,10 +825,8 @@ impl Raft {
         if !self.is_leader() || self.is_transferring() || !self.voters.contains(self.me) {
             return Err(Rejection::NotLeading);
         }
-        match self.fits_backlog(bytes, if is_internal { 2 } else { 0 }) {
-            true => Ok(()),
-            false => Err(Rejection::Backlog),
-        }
+        self.fits_backlog(bytes, if is_internal { 2 } else { 0 })
+            .ok_or(Rejection::Backlog)
     }
 
     /// Whether an entry of this size fits into the backlog, with 0, 1 or 2 halves of the reserve

@@ -117,7 +117,7 @@ impl Recovered {
     #[must_use]
     pub fn last(&self) -> (Term, LogIndex) {
         let snapshot = self.snapshot.as_ref().map(Snapshot::meta);
-        let before = snapshot.map_or_else(Default::default, |it| (it.term, it.index));
+        let before = snapshot.map_or_default(|it| (it.term, it.index));
         self.log.last().map_or(before, |it| (it.term, it.index))
     }
 

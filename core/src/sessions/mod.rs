@@ -67,7 +67,7 @@ pub const SESSIONS_MAX: usize = 4096;
 /// Bytes of the states and replies of one bucket.
 pub const BUCKET_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A session ends when it is unused for this long.
-pub const IDLE: Duration = Duration::from_secs(3600);
+pub const IDLE: Duration = Duration::from_hours(1);
 /// Requests of this node that may wait for their answers.
 pub const ASKS_MAX: usize = 32 * 1024;
 /// A request without an answer is first retransmitted after this long.

@@ -17,7 +17,7 @@ use crate::time::{Deadline, Time, Timer, Wake};
 const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An ended transaction is forgotten after this long: its coordinator has stopped retransmitting.
-const ENDED_RETENTION: Duration = Duration::from_secs(24 * 3600);
+const ENDED_RETENTION: Duration = Duration::from_hours(24);
 
 /// Longer operations are confirmed when they arrive, so that they are not retransmitted even once.
 const SHORT_BYTES_MAX: usize = 4096;
@@ -244,11 +244,8 @@ impl Participant {
         transaction: TransactionId,
         mut vote: Vote,
     ) {
-        if let Vote::No { why } = &mut vote
-            && why.len() > WHY_BYTES_MAX
-        {
-            let end = (0..=WHY_BYTES_MAX).rfind(|at| why.is_char_boundary(*at));
-            why.truncate(end.unwrap_or(0));
+        if let Vote::No { why } = &mut vote {
+            why.truncate(why.floor_char_boundary(WHY_BYTES_MAX));
         }
         let Some(known) = self.known.get_mut(&transaction) else {
             return;

@@ -57,7 +57,7 @@ const WINDOW_HALVES: PerClass<Option<u64>> = [None, Some(4), Some(3), Some(2)];
 /// A goodbye, and an acknowledgement of each class before it.
 const GOODBYE_BYTES_MAX: usize = (1 + Priority::ALL.len()) * HEADER_LEN;
 /// The longest pause that a peer's keep-alive can add to the idle timeout.
-const EXTRA_PAUSE_MAX: Duration = Duration::from_secs(600);
+const EXTRA_PAUSE_MAX: Duration = Duration::from_mins(10);
 /// Maximum age of the clock reading in our resume, which the peer uses to convert deadlines. Clocks
 /// that differ by 100 ppm drift apart by 6 ms in this time.
 const CLOCK_AGE_MAX: Duration = Duration::from_secs(60);

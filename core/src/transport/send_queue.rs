@@ -240,17 +240,13 @@ impl SendQueue {
             return Ok(false);
         }
         self.acked = number;
-        let is_acked = |segment: &Segment| segment.last <= number;
-        while self.in_flight.front().is_some_and(|(it, _)| is_acked(it))
-            && let Some((segment, sample)) = self.in_flight.pop_front()
-        {
+        let is_acked = |segment: &mut Segment| segment.last <= number;
+        while let Some((segment, sample)) = self.in_flight.pop_front_if(|(it, _)| is_acked(it)) {
             self.in_flight_bytes -= segment.bytes.len();
             on_delivered(sample, segment.bytes.len());
         }
         // An acknowledgement from the previous connection may cover queued retransmissions.
-        while self.waiting.front().is_some_and(is_acked)
-            && let Some(segment) = self.waiting.pop_front()
-        {
+        while let Some(segment) = self.waiting.pop_front_if(is_acked) {
             self.waiting_bytes -= segment.bytes.len();
         }
         Ok(true)

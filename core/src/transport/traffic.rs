@@ -28,7 +28,7 @@ use super::{
 use crate::time::Time;
 
 /// How long a message may stay unconfirmed while the session is busy: 64 MiB at 1 Mbit/s.
-const SEND_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+const SEND_TIMEOUT_MAX: Duration = Duration::from_mins(10);
 /// A session that sends less than this in a `retry_interval` is idle. Where frames wait for a slow
 /// path, they leave in full segments.
 const BUSY_BYTES: usize = SEGMENT_BYTES / 2;
@@ -671,9 +671,8 @@ impl<W> Waiters<W> {
         match output {
             Output::Acked { priority, number } => {
                 let waiting = &mut self.deliveries[priority.index()];
-                while waiting.front().is_some_and(|(last, _)| last <= number) {
-                    let waiter = waiting.pop_front().map(|it| it.1.waiter);
-                    end(waiter, Outcome::Delivered);
+                while let Some((_, delivery)) = waiting.pop_front_if(|(last, _)| *last <= *number) {
+                    end(Some(delivery.waiter), Outcome::Delivered);
                 }
             }
             Output::Reply { id, body } => end(self.take_request(*id), Outcome::Reply(body)),

@@ -72,10 +72,6 @@ impl Bounds {
     /// Whether the nodes differ only in their numbers.
     pub(crate) fn is_symmetric(&self) -> bool {
         let all_vote = self.voters == self.initial_states.len() && self.changes == 0;
-        all_vote
-            && self
-                .initial_states
-                .windows(2)
-                .all(|pair| pair[0] == pair[1])
+        all_vote && self.initial_states.array_windows().all(|[a, b]| a == b)
     }
 }

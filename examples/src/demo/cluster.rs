@@ -114,10 +114,10 @@ impl Cluster {
             return Err(io::ErrorKind::NotConnected.into());
         };
         let mut kill = std::process::Command::new("kill");
-        match kill.args([signal, &pid.to_string()]).status()?.success() {
-            true => Ok(()),
-            false => Err(io::Error::other(format!("kill {signal} failed"))),
-        }
+        kill.args([signal, &pid.to_string()])
+            .status()?
+            .success()
+            .ok_or_else(|| io::Error::other(format!("kill {signal} failed")))
     }
 
     /// `kill -9`; returns when the process is gone, with the moment before it was killed.

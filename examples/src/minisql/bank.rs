@@ -197,10 +197,7 @@ impl Teller {
 }
 
 fn expect(what: &str, found: i64, expected: i64) -> Result<(), Failure> {
-    match found == expected {
-        true => Ok(()),
-        false => Err(format!("{what}: {found}, not {expected}").into()),
-    }
+    (found == expected).ok_or_else(|| format!("{what}: {found}, not {expected}").into())
 }
 
 /// Runs the bank for a while. Nodes that it has started itself are killed meanwhile.

@@ -311,7 +311,7 @@ pub(crate) fn table(cluster: &Value) -> String {
     for it in cluster["members"].as_array().into_iter().flatten() {
         let word = |key: &str| it[key].as_str().unwrap_or("").to_owned();
         let (name, role, state) = (word("name"), word("role"), word("state"));
-        let number = |key: &str| it[key].as_u64().map_or(String::new(), |it| it.to_string());
+        let number = |key: &str| it[key].as_u64().map_or_default(|it| it.to_string());
         let address = it["port"].as_u64().map(|port| match word("host") {
             host if host.contains(':') => format!("[{host}]:{port}"),
             host => format!("{host}:{port}"),

@@ -1,7 +1,6 @@
 //! The standby side of a node, and the status that all nodes publish.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -45,7 +44,7 @@ const COPY_PAUSE: Duration = Duration::from_secs(5);
 /// How long a node that stops waits for its callback.
 const CALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The placement of roles resumes after a day.
-const PAUSE_MAX: Duration = Duration::from_secs(86_400);
+const PAUSE_MAX: Duration = Duration::from_hours(24);
 /// Nodes within 16 MiB count as equally advanced: before a promotion they compare in detail.
 const STEP_BITS: u32 = 24;
 
@@ -486,7 +485,7 @@ impl Node {
     }
 
     /// Keeps PostgreSQL a standby of the primary. `ended` is the epoch that this node held last.
-    async fn follow(&self, mut ended: Option<Epoch>) -> Infallible {
+    async fn follow(&self, mut ended: Option<Epoch>) -> ! {
         let mut changes = self.decisions.changes();
         let mut following = Following {
             followed: Instant::now(),

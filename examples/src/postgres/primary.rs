@@ -15,7 +15,6 @@
 //!   mistake that position for an acknowledgement of all commits before it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -150,7 +149,7 @@ impl Node {
     }
 
     /// Notifies the watchdog of each renewal of the lease.
-    async fn renew(&self, held: &Held) -> Infallible {
+    async fn renew(&self, held: &Held) -> ! {
         loop {
             if self.is_primary.load(Ordering::SeqCst)
                 && let Some(until) = self.until(held)
@@ -272,7 +271,7 @@ impl Node {
     }
 
     /// Reports to the cluster how far the standbys have replayed.
-    async fn report_standbys(&self, epoch: Epoch) -> Infallible {
+    async fn report_standbys(&self, epoch: Epoch) -> ! {
         loop {
             sleep(REPORT_INTERVAL).await;
             if self.config.synchronous == Synchronous::Off || !self.server.runs() {

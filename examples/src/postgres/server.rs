@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
 use std::io::{self, Write};
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
@@ -401,7 +402,11 @@ impl Server {
 
     /// The items of a list in `parameters`.
     fn listed(&self, name: &str) -> impl Iterator<Item = &str> {
-        let list = self.config.parameters.get(name).map_or("", String::as_str);
+        let list = self
+            .config
+            .parameters
+            .get(name)
+            .map_or_default(String::as_str);
         list.split(',').map(str::trim).filter(|it| !it.is_empty())
     }
 
@@ -813,7 +818,7 @@ impl Server {
     async fn control(&self) -> Result<String, Failure> {
         let mut program = self.program("pg_controldata");
         let output = program.env("LC_ALL", "C").output().await?;
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        Ok(String::from_utf8_lossy_owned(output.stdout))
     }
 
     /// The newest timeline of which there is any write-ahead log. A standby that follows no primary
@@ -1132,30 +1137,20 @@ fn remove(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Kills a program with its children when dropped. The WAL streamer of `pg_basebackup` and the
-/// crash recovery of `pg_rewind` would outlive their parent, and go on writing.
-struct KillOnDrop(Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        if let Some(process) = self
-            .0
-            .id()
-            .and_then(|id| Pid::from_raw(id.try_into().ok()?))
-        {
-            kill_tree(process);
-        }
-    }
-}
-
 /// Runs a program to its end, and returns its messages. Dropping the future kills the program.
 async fn succeeded(program: &mut Command) -> Result<String, Failure> {
     program.stdin(Stdio::null()).stdout(Stdio::null());
-    let mut child = KillOnDrop(program.stderr(Stdio::piped()).spawn()?);
-    let (mut pipe, mut stderr) = (child.0.stderr.take().ok_or("no output")?, Vec::new());
+    // With its children: the WAL streamer of `pg_basebackup` and the crash recovery of `pg_rewind`
+    // would outlive their parent, and go on writing.
+    let mut child = DropGuard::new(program.stderr(Stdio::piped()).spawn()?, |child| {
+        if let Some(process) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            kill_tree(process);
+        }
+    });
+    let (mut pipe, mut stderr) = (child.stderr.take().ok_or("no output")?, Vec::new());
     pipe.read_to_end(&mut stderr).await?;
     let stderr = String::from_utf8_lossy(&stderr).trim().to_owned();
-    if child.0.wait().await?.success() {
+    if child.wait().await?.success() {
         return Ok(stderr);
     }
     let name = program.as_std().get_program().display().to_string();

@@ -135,7 +135,7 @@ pub(crate) fn children(parent: Pid) -> io::Result<Vec<Pid>> {
         };
         // `PID (NAME) STATE PARENT …`; a process that has just ended has no such file.
         let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-        let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
+        let fields = stat.rsplit_once(") ").map_or_default(|(_, fields)| fields);
         if fields.split(' ').nth(1) == Some(&parent) {
             found.extend(Pid::from_raw(process));
         }

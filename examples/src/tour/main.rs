@@ -27,7 +27,7 @@ async fn main() -> Done {
             if wanted.as_deref().is_none_or(|wanted| wanted == stringify!($name)) {
                 println!("\n{}", stringify!($name));
                 let shown = async { $name::show(Nodes::start().await?).await };
-                tokio::time::timeout(Duration::from_secs(120), shown).await??;
+                tokio::time::timeout(Duration::from_mins(2), shown).await??;
                 count += 1;
             }
         )+};

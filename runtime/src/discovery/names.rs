@@ -146,7 +146,7 @@ mod tests {
         let refresh = Duration::from_secs(30);
         let pauses = [0, 1, 2, 3, 6, 7, 99, u32::MAX].map(|n| pause_after(n, refresh).as_secs());
         assert_eq!(pauses, [30, 1, 2, 4, 32, 60, 60, 60]);
-        let hourly = Duration::from_secs(3600);
+        let hourly = Duration::from_hours(1);
         assert_eq!(pause_after(20, hourly), hourly);
     }
 }

@@ -66,7 +66,7 @@ impl Discovery {
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut within = |key, span: Duration, least: Duration| {
-            let most = Duration::from_secs(3600);
+            let most = Duration::from_hours(1);
             if !(least..=most).contains(&span) {
                 let what = format!("{span:?} is outside {least:?} to {most:?}");
                 problems.push(Problem { key, what });

@@ -1,6 +1,6 @@
 //! Starts a node: binds its sockets, recovers the log, creates the node and spawns the driver.
 
-use std::convert::Infallible;
+use std::mem::DropGuard;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,20 +43,6 @@ pub(super) struct Prepared<L> {
     last_boot: u64,
 }
 
-/// Holds the setup during `start`. Dropping it returns an unused setup to its owner.
-struct LentSetup<'a, S: Runtime> {
-    setup: Option<Setup>,
-    owner: &'a ClusterNetworkManager<S>,
-}
-
-impl<S: Runtime> Drop for LentSetup<'_, S> {
-    fn drop(&mut self) {
-        if let Some(setup) = self.setup.take() {
-            *self.owner.lock_setup() = Some(setup);
-        }
-    }
-}
-
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Recovers the node from its log, binds its address and starts it. Returns when it accepts
     /// connections. A node that is the only entry in its `voters` forms a cluster by itself. Any
@@ -71,19 +57,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`StartError`]. `start` may be called again, except after `AlreadyStarted`, `Stopped` and
     /// `Halted`.
     pub async fn start(&self) -> Result<(), StartError> {
-        let mut lent = LentSetup {
-            setup: self.lock_setup().take(),
-            owner: self,
-        };
-        let Some(setup) = &mut lent.setup else {
-            return Err(StartError::AlreadyStarted);
-        };
+        let setup = self.lock_setup().take().ok_or(StartError::AlreadyStarted)?;
+        // A start that fails or is dropped leaves the setup to the next one.
+        let mut setup = DropGuard::new(setup, |unused| *self.lock_setup() = Some(unused));
         // The port may belong to a node that was dropped, and that needs this thread to stop.
-        let prepared = yield_on_error::<S, _, _>(self.prepare(setup).await).await?;
-        let Some(setup) = lent.setup.take() else {
-            return Err(StartError::AlreadyStarted);
-        };
-        let started = self.launch_unless_stopped(setup, prepared)?;
+        let prepared = yield_on_error::<S, _, _>(self.prepare(&mut setup).await).await?;
+        let started = self.launch_unless_stopped(DropGuard::dismiss(setup), prepared)?;
         started.recv().await.map_err(|_| match self.halted() {
             Some(reason) => StartError::Halted { reason },
             None => StartError::Stopped,
@@ -191,8 +170,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let (mailbox, driver_events) = async_channel::bounded(MAILBOX);
         let (calls, driver_calls) = async_channel::bounded(MAILBOX);
         let (handles_token, handles) = async_channel::bounded(1);
-        let (wal_writer_token, wal_writer_finished) = async_channel::bounded::<Infallible>(1);
-        let (finished_token, finished) = async_channel::bounded::<Infallible>(1);
+        let (wal_writer_token, wal_writer_finished) = async_channel::bounded::<!>(1);
+        let (finished_token, finished) = async_channel::bounded::<!>(1);
         let (started, has_started) = async_channel::bounded(1);
         let known = setup.known_members;
         // The core limits how much may wait for the disk.

@@ -289,10 +289,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let Applied { index, outcome } = self.propose(control::Command::Barrier).await?;
         outcome.map_err(Error::NotDecided)?;
         self.context()?.until_applied(index).await;
-        match self.view().await?.status.applied >= index {
-            true => Ok(()),
-            false => Err(Refusal::Unknown.into()),
-        }
+        (self.view().await?.status.applied >= index).ok_or_else(|| Refusal::Unknown.into())
     }
 
     /// Proposes an idempotent command and returns its effect. A command that the log refuses is an

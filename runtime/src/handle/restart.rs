@@ -33,7 +33,7 @@ impl Default for Restart {
         Restart {
             nodes: None,
             verify: Duration::from_secs(30),
-            timeout: Duration::from_secs(120),
+            timeout: Duration::from_mins(2),
         }
     }
 }

@@ -1,6 +1,5 @@
 //! The host's API for roles: [`RoleHandle`] and [`HeldRole`].
 
-use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
@@ -363,7 +362,7 @@ impl<S: Runtime> RoleHandle<S> {
     async fn give_up(&self, epoch: Epoch, command: control::Command) -> Result<Effect, Error> {
         let (context, role) = (self.manager.context()?, self.name()?);
         // Closes when this call returns or is dropped.
-        let (_call, call_ended) = async_channel::bounded::<Infallible>(1);
+        let (_call, call_ended) = async_channel::bounded::<!>(1);
         let gives_up =
             is_holder(context, role, epoch) && context.published.give_up_role(role, epoch);
         if gives_up {

@@ -1,6 +1,7 @@
 //! Sessions that outlive the node they run on.
 
 use std::fmt;
+use std::mem::DropGuard;
 
 use futures_lite::future::or;
 use quorate_core::node::Refusal;
@@ -13,7 +14,7 @@ use super::ClusterNetworkManager;
 use crate::drain;
 use crate::error::Error;
 use crate::runtime::Runtime;
-use crate::services::{ServiceEvent, Services};
+use crate::services::ServiceEvent;
 
 /// Opens and resumes client sessions on this node. See [`ClusterNetworkManager::sessions`].
 ///
@@ -74,10 +75,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ) -> Result<Answer, Error> {
         let context = &self.running()?.context;
         let number = context.services.next_number();
-        let mut asked = CancelOnDrop {
-            services: &context.services,
-            number: Some(number),
-        };
+        // Withdraws the request when its caller stops waiting. Otherwise it would be repeated until
+        // it succeeds, and would take the session from its current holder.
+        let asked = DropGuard::new(number, |number| {
+            context.services.tell(ServiceEvent::Abandoned { number });
+        });
         let (answer, answered) = async_channel::bounded(1);
         context.services.tell(ServiceEvent::Ask {
             number,
@@ -87,7 +89,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             answer,
         });
         let answered = or(async { Ok(answered.recv().await) }, self.given_up()).await?;
-        asked.number = None;
+        DropGuard::dismiss(asked);
         match answered.map_err(|_| self.stop_reason())? {
             Answer::Lost => Err(Error::SessionLost { session }),
             Answer::Moved => Err(Error::SessionMoved { session }),
@@ -95,21 +97,6 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             // A member would have retried at the new owner.
             Answer::NotOwner => Err(Refusal::Left.into()),
             answer @ (Answer::Held(_) | Answer::Saved | Answer::Ended) => Ok(answer),
-        }
-    }
-}
-
-/// Withdraws a request when its caller stops waiting. Otherwise the request would be repeated until
-/// it succeeds, and would take the session from its current holder.
-struct CancelOnDrop<'a> {
-    services: &'a Services,
-    number: Option<u64>,
-}
-
-impl Drop for CancelOnDrop<'_> {
-    fn drop(&mut self) {
-        if let Some(number) = self.number {
-            self.services.tell(ServiceEvent::Abandoned { number });
         }
     }
 }

@@ -330,7 +330,7 @@ mod tests {
             .to_owned();
         for [name, kind, help] in families(&text) {
             let metric = all.iter().find(|metric| metric.exported_name() == name);
-            let own = metric.map_or(String::new(), |metric| format!("`{}`", metric.name));
+            let own = metric.map_or_default(|metric| format!("`{}`", metric.name));
             page += &format!("| `{name}` | {kind} | {help} | {own} |\n");
         }
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");

@@ -14,7 +14,7 @@
 //! the oldest of them and is served.
 
 use std::collections::BTreeMap;
-use std::convert::{Infallible, identity};
+use std::convert::identity;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -55,7 +55,7 @@ struct Waiting {
     from: IpAddr,
     since: Time,
     /// Dropping it ends the connection.
-    _token: Sender<Infallible>,
+    _token: Sender<!>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -226,7 +226,7 @@ pub(crate) struct Permit {
     limiter: Arc<ConnectionLimiter>,
     from: IpAddr,
     nth: u64,
-    revoked: Receiver<Infallible>,
+    revoked: Receiver<!>,
 }
 
 impl Permit {

@@ -8,6 +8,7 @@ pub(crate) mod streams;
 use std::fmt;
 use std::future::poll_fn;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::mem::DropGuard;
 use std::mem::take;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -440,7 +441,13 @@ impl Peer {
             done => return done,
         }
         let key = self.lock().traffic.enqueue_waiter(priority, len);
-        let _blocked = BlockedSender { peer: self, key };
+        let _dequeues = DropGuard::new(key, |key| {
+            let frees_room = self.lock().traffic.dequeue_waiter(key);
+            self.wakers.leave(key);
+            if frees_room {
+                self.wake_senders();
+            }
+        });
         let attempts = poll_fn(|cx| {
             self.wakers.register(key, cx.waker());
             match submit(key) {
@@ -561,22 +568,6 @@ fn settle<'a>(
 impl fmt::Debug for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Peer").field("node", &self.node).finish()
-    }
-}
-
-/// A sender that waits for room. Dropping it dequeues the waiter.
-struct BlockedSender<'a> {
-    peer: &'a Peer,
-    key: WaiterKey,
-}
-
-impl Drop for BlockedSender<'_> {
-    fn drop(&mut self) {
-        let frees_room = self.peer.lock().traffic.dequeue_waiter(self.key);
-        self.peer.wakers.leave(self.key);
-        if frees_room {
-            self.peer.wake_senders();
-        }
     }
 }
 

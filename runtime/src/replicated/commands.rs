@@ -183,12 +183,11 @@ impl Waiting {
         let len = command.len() + PART_HEAD;
         while self.bytes + len + CALLER_BYTES > BYTES_MAX {
             // During a long outage, nothing else takes abandoned commands out.
-            let is_abandoned = |it: &&Commands| it.callers.iter().all(Caller::has_given_up);
-            let Some(abandoned) = self.entries.front().filter(is_abandoned) else {
+            let is_abandoned = |it: &mut Commands| it.callers.iter().all(Caller::has_given_up);
+            let Some(abandoned) = self.entries.pop_front_if(is_abandoned) else {
                 return Err(caller.refuse(Refusal::Busy.into()));
             };
             self.bytes -= abandoned.bytes();
-            self.entries.pop_front();
         }
         let has_room = |last: &Commands| {
             last.conditions.can_share_entry(conditions) && last.data.len() + len <= batch_max

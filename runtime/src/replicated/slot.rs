@@ -6,7 +6,6 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fs::File;
 use std::io::Read;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -118,7 +117,7 @@ pub(crate) struct Slot {
     /// that a stopped node does not keep the host's files open.
     replica: OnceLock<Weak<dyn Any + Send + Sync>>,
     /// Closes when the task of a state on disk has ended.
-    pub(super) task_ended: OnceLock<Receiver<Infallible>>,
+    pub(super) task_ended: OnceLock<Receiver<!>>,
     waiting: Mutex<Waiting>,
     applied: AtomicU64,
     /// Bytes of commands in the queue.
@@ -198,10 +197,8 @@ impl Slot {
     /// ones could mean hours of work before they reach [`UNAPPLIED_MAX`].
     pub(super) fn accepts_proposal(&self, proposals_max: usize) -> Result<(), Error> {
         self.accepts_commands()?;
-        match self.queued_results.load(Ordering::Relaxed) < proposals_max {
-            true => Ok(()),
-            false => Err(Refusal::Busy.into()),
-        }
+        (self.queued_results.load(Ordering::Relaxed) < proposals_max)
+            .ok_or_else(|| Refusal::Busy.into())
     }
 
     /// Why this node cannot serve the state, if it cannot, and what to do.

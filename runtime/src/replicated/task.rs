@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read};
+use std::mem::DropGuard;
 use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
@@ -70,16 +71,6 @@ pub(super) struct OnDisk<M> {
 
 pub(super) fn storage_failed(error: io::Error) -> ReplicaError {
     ReplicaError::Storage(error.to_string())
-}
-
-/// Drops the queued work, so that the callers who wait for it learn that the node has stopped.
-struct EmptyOnDrop<'a>(&'a Queue);
-
-impl Drop for EmptyOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.close();
-        while self.0.try_recv().is_ok() {}
-    }
 }
 
 /// Adds waiting work to a batch, so that it shares a commit. With a commit for each batch, a slow
@@ -167,7 +158,11 @@ impl<M: StateMachine> Task<M> {
 
     /// Runs until the node stops.
     pub(super) async fn run<S: Runtime>(mut self, work: Queue, context: Arc<NodeContext<S>>) {
-        let _fails_the_callers = EmptyOnDrop(&work);
+        // The callers who wait for queued work learn that the node has stopped when it is dropped.
+        let work = DropGuard::new(work, |work| {
+            work.close();
+            while work.try_recv().is_ok() {}
+        });
         let mut waiting = VecDeque::new();
         loop {
             if waiting.is_empty() {
@@ -179,8 +174,8 @@ impl<M: StateMachine> Task<M> {
             // All earlier work is applied and committed. So these reads need no write lock, for
             // which they would wait behind other readers.
             while !self.slot.is_closed()
-                && let Some(Work::Confirmed { .. }) = waiting.front()
-                && let Some(Work::Confirmed { answer, waiters }) = waiting.pop_front()
+                && let Some(Work::Confirmed { answer, waiters }) =
+                    waiting.pop_front_if(|it| matches!(it, Work::Confirmed { .. }))
             {
                 answer_reads(self.on_confirmed(answer, waiters));
             }

@@ -58,9 +58,9 @@ const PART_OVERHEAD: usize = 64;
 /// The timeout for connecting to a node.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a host may take to catch up with the log.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
+const APPLY_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long a host may take to copy a large state before it delivers the first part.
-const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
+const COPY_TIMEOUT: Duration = Duration::from_hours(1);
 /// A later part counts as lost after this time.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a waiting node checks that its peer is still alive.
@@ -73,7 +73,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause after an error of this node's disk doubles from the first of these to the second.
 const DISK_PAUSE_MIN: Duration = Duration::from_secs(30);
-const DISK_PAUSE_MAX: Duration = Duration::from_secs(480);
+const DISK_PAUSE_MAX: Duration = Duration::from_mins(8);
 
 /// Handles a message from another node; false if it cannot be decoded.
 pub(crate) fn receive<S: Runtime>(

@@ -1,6 +1,7 @@
 //! The task of a state on disk and its readers take turns. So no reader holds up a thread while a
 //! long command is applied.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -29,16 +30,6 @@ impl Drop for Reading {
     }
 }
 
-struct Waiting<'a>(&'a Turns);
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        if self.0.waiting.fetch_sub(1, Ordering::SeqCst) == 1 {
-            self.0.nobody_waits.notify(usize::MAX);
-        }
-    }
-}
-
 async fn until_zero(count: &AtomicUsize, is_zero: &Event) {
     loop {
         let notified = is_zero.listen();
@@ -61,7 +52,11 @@ impl Turns {
             }
             waiting.get_or_insert_with(|| {
                 self.waiting.fetch_add(1, Ordering::SeqCst);
-                Waiting(self)
+                DropGuard::new(self, |turns| {
+                    if turns.waiting.fetch_sub(1, Ordering::SeqCst) == 1 {
+                        turns.nobody_waits.notify(usize::MAX);
+                    }
+                })
             });
             drop(reading);
             given_back.await;

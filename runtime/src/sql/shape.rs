@@ -126,7 +126,7 @@ impl Scanner<'_> {
     fn skip_line(&mut self) -> Result<(), Unknown> {
         let line = self.rest().split(|it| *it == b'\n').next();
         let line = line.unwrap_or_default();
-        let text = line.strip_suffix(b"\r").unwrap_or(line);
+        let text = line.trim_suffix(b"\r");
         if text.contains(&b'\r') {
             return Err(Unknown::Ambiguous(
                 "a carriage return inside a line comment",

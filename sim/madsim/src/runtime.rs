@@ -1,6 +1,5 @@
 //! The `Runtime` trait on madsim: simulated sockets, tasks and time, on one thread.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -33,7 +32,7 @@ impl Runtime for MadsimRuntime {
     type Reader = MadsimReader;
     type Writer = MadsimWriter;
     /// A simulated host cannot take over a socket of the system.
-    type Datagrams = Infallible;
+    type Datagrams = !;
 
     async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
         TcpStream::connect(address).await
@@ -56,19 +55,19 @@ impl Runtime for MadsimRuntime {
         (MadsimReader(reader), MadsimWriter(writer))
     }
 
-    fn datagrams(&self, _socket: UdpSocket) -> io::Result<Infallible> {
+    fn datagrams(&self, _socket: UdpSocket) -> io::Result<!> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
     async fn receive_from(
         &self,
-        socket: &Infallible,
+        socket: &!,
         _buffer: &mut [u8],
     ) -> io::Result<(usize, SocketAddr)> {
         match *socket {}
     }
 
-    async fn send_to(&self, socket: &Infallible, _bytes: &[u8], _to: SocketAddr) -> io::Result<()> {
+    async fn send_to(&self, socket: &!, _bytes: &[u8], _to: SocketAddr) -> io::Result<()> {
         match *socket {}
     }
 

@@ -187,9 +187,7 @@ impl DurableState {
     /// Everything up to `lsn` is durable. Returns the votes that have become durable.
     pub fn synced(&mut self, node: NodeId, lsn: Lsn) -> Vec<(Term, NodeId)> {
         let (disk, mut votes) = (self.disk(node), Vec::new());
-        while disk.pending.front().is_some_and(|next| next.lsn <= lsn)
-            && let Some(next) = disk.pending.pop_front()
-        {
+        while let Some(next) = disk.pending.pop_front_if(|next| next.lsn <= lsn) {
             disk.apply(next.change);
             if let Change::Vote(term, Some(to)) = next.change {
                 votes.push((term, to));
@@ -207,9 +205,7 @@ impl DurableState {
     /// The durable term and vote.
     #[must_use]
     pub fn vote(&self, node: NodeId) -> (Term, Option<NodeId>) {
-        self.disks
-            .get(&node)
-            .map_or_else(Default::default, |disk| disk.vote)
+        self.disks.get(&node).map_or_default(|disk| disk.vote)
     }
 
     /// Whether the entry at `index` of this term is durable, or was on a disk that has since been

@@ -41,10 +41,7 @@ impl Checker {
             None => (NodeId(0), NodeId(u64::MAX)),
         };
         let range = (relay, first)..=(relay, last);
-        let excused: Vec<_> = self.open.range(range).map(|(pair, _)| *pair).collect();
-        for pair in excused {
-            self.open.remove(&pair);
-        }
+        self.open.extract_if(range, |_, _| true).for_each(drop);
     }
 
     /// Checks the open requests against the bound.

@@ -109,7 +109,7 @@ fn save_failure(plan: &Plan, report: &Report, focus: Option<Area>, json: bool) -
             Some(_) => " --features mutants",
             None => "",
         };
-        let focus = focus.map_or_else(String::new, |area| format!(" focus {}", area.name()));
+        let focus = focus.map_or_default(|area| format!(" focus {}", area.name()));
         say(format!(
             "commit {} seed {}{focus} plan {path} VIOLATION {violation}; replay: cargo run \
              --release -q -p quorate-sim{features} -- replay {path}",
@@ -158,7 +158,7 @@ impl Progress {
             let (bar, status) = (self.bar(summary), status(summary));
             let _ = write!(stderr(), "\r\x1b[2K{bar}{status}");
         } else if !self.is_terminal && summary.runs.is_multiple_of(every) {
-            let of = self.seeds.map_or(String::new(), |all| format!(" of {all}"));
+            let of = self.seeds.map_or_default(|all| format!(" of {all}"));
             complain(format!("{}{of} seeds{}", summary.runs, status(summary)));
         }
     }

@@ -57,7 +57,7 @@ fn list(updates: &[Update]) -> String {
 fn update(update: &Update) -> String {
     let (node, incarnation, state) = (update.node, update.incarnation, update.state);
     let evidence = update.evidence.as_ref();
-    let by = evidence.map_or(String::new(), |by| format!(" by {}", by.accuser));
+    let by = evidence.map_or_default(|by| format!(" by {}", by.accuser));
     format!("{node} {incarnation} {state:?}{by}")
 }
 

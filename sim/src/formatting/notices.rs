@@ -215,7 +215,7 @@ fn of_view(view: &membership::View) -> Change {
 }
 
 fn accused_by(accuser: Option<NodeId>) -> String {
-    accuser.map_or(String::new(), |by| format!("accused by {by}"))
+    accuser.map_or_default(|by| format!("accused by {by}"))
 }
 
 /// Names the accuser, and its local health score (Lifeguard) when its probe failed. A score of 0

@@ -99,9 +99,9 @@ fn bounds(boots: &[ReplayedBoot], matches: &Matches, slack: i128) -> Bounds {
         let received = boots[*receiver].steps[*received].now;
         require(*sender, sent, *receiver, received, slack);
     }
-    for (index, pair) in boots.windows(2).enumerate() {
-        if pair[0].info.boot.node == pair[1].info.boot.node {
-            require(index, pair[0].end(), index + 1, pair[1].start.now, 0);
+    for (index, [boot, next]) in boots.array_windows().enumerate() {
+        if boot.info.boot.node == next.info.boot.node {
+            require(index, boot.end(), index + 1, next.start.now, 0);
         }
     }
     bounds

@@ -80,8 +80,7 @@ fn version(clause: &mut Clause<'_>) -> Parsed<u64> {
 
 impl fmt::Display for NodeCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let under =
-            |epoch: &Option<u64>| epoch.map_or(String::new(), |epoch| format!(" under e{epoch}"));
+        let under = |epoch: &Option<u64>| epoch.map_or_default(|epoch| format!(" under e{epoch}"));
         match self {
             NodeCommand::Leave => f.write_str("leave"),
             NodeCommand::Transfer(None) => f.write_str("transfer"),

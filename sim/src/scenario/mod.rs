@@ -118,7 +118,7 @@ pub enum ScenarioError {
         line: usize,
     },
     /// There is no scenario of that name, and no such file.
-    #[error("no scenario `{what}`, and no such file{}", near.map_or(String::new(), |near| {
+    #[error("no scenario `{what}`, and no such file{}", near.map_or_default(|near| {
         format!("; did you mean `{near}`?")
     }))]
     Unknown {

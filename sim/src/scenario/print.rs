@@ -42,7 +42,7 @@ impl Plan {
         }
         writeln!(text, "preset {}", self.preset.name())?;
         for Setting { key, value, node } in &self.settings {
-            let on = node.map_or(String::new(), |node| format!(" on n{node}"));
+            let on = node.map_or_default(|node| format!(" on n{node}"));
             writeln!(text, "config {key} {value}{on}")?;
         }
         writeln!(text, "seed {}\nnetwork {}", self.seed, self.network)?;

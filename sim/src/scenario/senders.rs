@@ -70,7 +70,7 @@ mod tests {
         let again = Plan::from_text("the test", &plan.to_text()).expect("a plan");
         assert_eq!(plan, again);
         let senders = plan.workload.senders;
-        senders.map_or_else(String::new, |senders| senders.to_string())
+        senders.map_or_default(|senders| senders.to_string())
     }
 
     #[test]

@@ -121,7 +121,7 @@ fn find(input: &str, keys: Vec<Key>) -> Result<Key, String> {
     if let Some(key) = keys.iter().find(|(name, _)| name == input) {
         return Ok(key.clone());
     }
-    let stem = input.strip_suffix("_ms").unwrap_or(input);
+    let stem = input.trim_suffix("_ms");
     let is_time = stem.len() < input.len();
     let mut alike = keys.iter().filter(|(name, value)| {
         name.starts_with(stem) && stem.contains('.') && (!is_time || value.is_object())

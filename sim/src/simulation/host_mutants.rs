@@ -42,7 +42,7 @@ use crate::checkers::sends_end::Outcome;
 
 /// The shortest and the longest interval that the settings below accept.
 const MOMENT: Duration = Duration::from_millis(100);
-const FOREVER: Duration = Duration::from_secs(600);
+const FOREVER: Duration = Duration::from_mins(10);
 
 /// Alters what a host starts its node with.
 pub(super) fn start(fault: Option<HostFault>, start: &mut Start) -> Option<()> {
@@ -827,7 +827,7 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         "Of two connections a node keeps the one that the wrong end dialled.",
         HostFault::AltersEvent(|_, event| {
             if let Event::LinkUp(Arrival { dialed, .. }) = event {
-                *dialed = !*dialed;
+                dialed.toggle();
             }
         }),
     ),

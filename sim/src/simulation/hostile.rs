@@ -178,7 +178,7 @@ impl Simulation {
         if kind == Hostile::Client {
             return self.ask_as_client(at);
         }
-        let links = (self.hosts[host].view()).map_or(Vec::new(), |it| it.links().collect());
+        let links: Vec<_> = (self.hosts[host].view()).map_or_default(|it| it.links().collect());
         if links.is_empty() {
             return;
         }

@@ -543,7 +543,7 @@ impl Simulation {
             let honest = all.filter(|(_, it)| it.transfer < FORGED_TRANSFERS);
             honest.map(|(id, _)| *id).collect()
         };
-        let mut known = self.hosts.get(host).map_or(Vec::new(), prepared);
+        let mut known = self.hosts.get(host).map_or_default(prepared);
         if known.is_empty() {
             known = self.hosts.iter().flat_map(prepared).collect();
         }

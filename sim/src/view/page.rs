@@ -85,7 +85,7 @@ impl Caption {
     #[must_use]
     pub fn of_run(plan: &Plan, report: &Report) -> Caption {
         let mutant = plan.mutant.as_ref();
-        let mutant = mutant.map_or(String::new(), |mutant| format!(" · {mutant}"));
+        let mutant = mutant.map_or_default(|mutant| format!(" · {mutant}"));
         Caption {
             name: plan.name.clone(),
             detail: format!("seed {}{mutant}", plan.seed),

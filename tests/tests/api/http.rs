@@ -179,7 +179,7 @@ async fn gauge_shows_the_holder_of_each_role<S: Runtime>() {
     held.create(Placement::Voter).await.expect("a quorum");
     wait_for_status(&node, |_| held.holder()).await;
     // The leader grants no role during a pause.
-    let paused = node.pause_placement(Duration::from_secs(600)).await;
+    let paused = node.pause_placement(Duration::from_mins(10)).await;
     paused.expect("a quorum");
     free.create(Placement::Voter).await.expect("a quorum");
     let (_, text) = get::<S>(node.http_addr().expect("it has one"), "/metrics").await;

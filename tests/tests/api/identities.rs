@@ -445,7 +445,7 @@ async fn client_that_waits_for_room_fails_with_its_connection<S: Runtime>() {
     let proxy = Proxy::to(node.local_addr().expect("it listens"));
     // No timer ends the send before the test does.
     let transport = TransportConfig {
-        retry_interval: Duration::from_secs(600),
+        retry_interval: Duration::from_mins(10),
         ..TransportConfig::LAN
     };
     let identity = identity(&cluster, "client-billing");

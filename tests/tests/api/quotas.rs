@@ -29,8 +29,8 @@ fn small_and_patient(config: &mut Config) {
     config.raft.bytes_per_append_max = 16 * 1024;
     config.transport.queue_bytes_max = 64 * 1024;
     config.transport.streams_max = 4;
-    config.transport.retry_interval = Duration::from_secs(600);
-    config.transport.idle_timeout = Duration::from_secs(600);
+    config.transport.retry_interval = Duration::from_mins(10);
+    config.transport.idle_timeout = Duration::from_mins(10);
     config.membership.probe_interval = Duration::from_secs(60);
     config.membership.probe_timeout = Duration::from_secs(30);
 }

@@ -44,7 +44,7 @@ async fn write(node: &ClusterNetworkManager, times: u64) {
         let written = async {
             loop {
                 let state = node.role(primary()).state();
-                let epoch = state.map_or_else(Default::default, |state| state.epoch);
+                let epoch = state.map_or_default(|state| state.epoch);
                 let (key, value) = ("key".into(), nth.to_le_bytes().to_vec().into());
                 let role = primary();
                 let command = Command::Write {

@@ -71,7 +71,7 @@ async fn write<S: Runtime>(node: &Node<S>, value: &[u8]) -> Epoch {
     let written = async {
         loop {
             let state = node.role(primary()).state();
-            let epoch = state.map_or_else(Default::default, |state| state.epoch);
+            let epoch = state.map_or_default(|state| state.epoch);
             let command = control::Command::Write {
                 role: primary(),
                 epoch,

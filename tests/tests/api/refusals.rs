@@ -623,7 +623,7 @@ async fn keepalives_continue_while_the_peer_is_silent() {
     let protected_node = ProtectedNode::with(|config| {
         config.transport.keepalive_interval = Duration::from_millis(10);
         config.transport.keepalive_interval_max = Duration::from_millis(10);
-        config.transport.idle_timeout = Duration::from_secs(600);
+        config.transport.idle_timeout = Duration::from_mins(10);
     })
     .await;
     let names = [format!("client-silent.{CLUSTER}.quorate")];

@@ -1608,7 +1608,7 @@ async fn long_answers_come_in_replies_that_grow() {
     };
     let before = all_of((0..16).map(ask)).await;
     assert_eq!(before[..2], [0, 1]);
-    assert!(before.windows(2).any(|it| it[0] == it[1]), "{before:?}");
+    assert!(before.array_windows().any(|[a, b]| a == b), "{before:?}");
 }
 
 #[tokio::test]
@@ -2225,7 +2225,7 @@ async fn distant_client_of_a_busy_node_learns_that_its_command_had_no_effect() {
     let cluster = TestCluster::new(directory.path());
     let builder = cluster.node::<TokioRuntime>(1, 3).configure(|config| {
         config.control.proposals_max = 1;
-        config.control.proposal_timeout = Duration::from_secs(600);
+        config.control.proposal_timeout = Duration::from_mins(10);
     });
     let node = builder.build().await.expect("a node");
     node.start().await.expect("it starts");

@@ -418,7 +418,7 @@ async fn node_whose_turn_has_begun_does_not_restart_during_a_pause<S: Runtime>()
     let leads = leader(&all[0]).await;
     let due = all.iter().find(|it| it.me().node != leads).expect("two");
     let (node, (_, request)) = (due.me().node, hold_in_its_turn(due, due).await);
-    let pause = due.pause_placement(Duration::from_secs(600)).await;
+    let pause = due.pause_placement(Duration::from_mins(10)).await;
     let pause = pause.expect("a quorum");
     drop(request);
 

@@ -43,7 +43,7 @@ on_both_runtimes!(
 async fn started<S: Runtime>(cluster: &TestCluster, node: u64) -> ClusterNetworkManager<S> {
     let builder = cluster.node::<S>(node, 3);
     let builder = builder.configure(|it| {
-        it.control.role_lease = Duration::from_secs(600);
+        it.control.role_lease = Duration::from_mins(10);
         it.membership.leave_timeout = TIMEOUT;
     });
     let manager = builder.build().await.expect("a node");
@@ -321,7 +321,7 @@ async fn role_stays_with_its_dead_holder_until_a_pause_ends<S: Runtime>() {
 
     let leader_node = all.iter().find(|it| it.me().node == leads);
     let leader_node = leader_node.expect("it is one of them");
-    let pause = leader_node.pause_placement(Duration::from_secs(600)).await;
+    let pause = leader_node.pause_placement(Duration::from_mins(10)).await;
     let pause = pause.expect("a quorum decides");
     let (gone, mut events) = (old.me(), leader_node.subscribe_to_events());
     old.shutdown().await;

@@ -547,7 +547,7 @@ async fn reported_load_reaches_the_router_of_another_node() {
 /// second request before its timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_to_a_replaced_holder_ends_only_if_that_node_is_silent() {
-    request_to_a_replaced_holder(Duration::from_secs(600)).await;
+    request_to_a_replaced_holder(Duration::from_mins(10)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -195,7 +195,7 @@ async fn leave_during_a_pause_does_not_drain<S: Runtime>() {
     let follower = all.iter().find(|it| it.me().node != first);
     let follower = follower.expect("two follow");
     open(follower).await;
-    let paused = follower.pause_placement(Duration::from_secs(600)).await;
+    let paused = follower.pause_placement(Duration::from_mins(10)).await;
     paused.expect("a quorum decides");
     let mut events = follower.subscribe_to_events();
     let left = with_timeout(&S::default(), "leave", follower.leave()).await;
@@ -219,7 +219,7 @@ async fn drain_during_a_pause_moves_no_session<S: Runtime>() {
     let sessions = follower.sessions();
     let owns = || sessions.status().ok().filter(|it| it.buckets > 0);
     wait_for_status(follower, |_| owns()).await;
-    let paused = follower.pause_placement(Duration::from_secs(600)).await;
+    let paused = follower.pause_placement(Duration::from_mins(10)).await;
     let drained = follower.drain(Duration::from_secs(2)).await;
     assert!(drained.is_err() && owns().is_some(), "{drained:?}");
     let resumed = follower.resume_placement(paused.expect("a pause")).await;
@@ -334,7 +334,7 @@ async fn drain_fails_when_the_node_stops_with_sessions<S: Runtime>() {
     open(&all[0]).await;
     let first = leader(&all[0]).await;
     all.sort_by_key(|it| it.me().node == first);
-    let (node, long) = (&all[0], Duration::from_secs(600));
+    let (node, long) = (&all[0], Duration::from_mins(10));
     let backups = || node.sessions().status().expect("it runs").backups;
     wait_for_status(node, |_| (backups() > 0).then_some(())).await;
     // During a pause, the node keeps its backup copies.

@@ -855,7 +855,7 @@ async fn role_is_lost_as_soon_as_the_node_begins_to_stop() {
     let builder = TestCluster::new(directory.path())
         .node::<TokioRuntime>(1, 1)
         .role(primary(), Placement::Leader)
-        .configure(|it| it.control.role_lease = Duration::from_secs(600))
+        .configure(|it| it.control.role_lease = Duration::from_mins(10))
         .disk(Box::new(disk.clone()));
     let node = builder.build().await.expect("a node");
     node.start().await.expect("it starts");
@@ -904,7 +904,7 @@ async fn request_to_itself_fails_when_the_node_stops() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
     let node = cluster.started::<TokioRuntime>(1, 1).await;
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let mut asked = Box::pin(node.request(NodeId(1), b"x", MessagePriority::Normal, hour));
     assert!(poll_once(&mut asked).await.is_none());
     node.shutdown().await;

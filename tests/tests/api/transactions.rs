@@ -485,7 +485,7 @@ async fn coordinator_commits_after_it_was_removed_and_added_again<S: Runtime>() 
         committed
     );
     // During a pause it keeps its vote, and so its connections.
-    let paused = all[0].pause_placement(Duration::from_secs(600));
+    let paused = all[0].pause_placement(Duration::from_mins(10));
     paused.await.expect("a quorum");
     all[0].remove_node(NodeId(3)).await.expect("a quorum");
     let address = node.local_addr().expect("it listens");

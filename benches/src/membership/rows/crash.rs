@@ -14,7 +14,7 @@ use crate::membership::score::less_is_better;
 
 const VICTIM: usize = 7;
 /// A detection that takes longer counts as this long.
-const LIMIT: Duration = Duration::from_secs(120);
+const LIMIT: Duration = Duration::from_mins(2);
 
 struct Detection {
     /// Seconds after the crash; `None` if the machine reports no suspicion.

@@ -14,7 +14,7 @@ use crate::membership::net::Net;
 use crate::membership::ours::Ours;
 use crate::membership::score::{less_is_better, seconds};
 
-const LIMIT: Duration = Duration::from_secs(600);
+const LIMIT: Duration = Duration::from_mins(10);
 
 /// One figure per size.
 pub fn run(effort: &Effort) -> Vec<Figure> {

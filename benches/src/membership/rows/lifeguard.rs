@@ -85,7 +85,7 @@ fn slow_members(detector: Detector, slow: usize, length: Duration, seed: u64) ->
     };
     let mut net = Net::<Ours>::settled(&setup);
     let start = net.now;
-    while net.now.since(start) < Duration::from_secs(120) {
+    while net.now.since(start) < Duration::from_mins(2) {
         (0..slow).for_each(|node| net.block(node, length));
         net.run(length + FREE);
     }

@@ -11,7 +11,7 @@ use crate::membership::net::Net;
 use crate::membership::ours::Ours;
 use crate::membership::score::fewer_is_better;
 
-const SPAN: Duration = Duration::from_secs(300);
+const SPAN: Duration = Duration::from_mins(5);
 
 /// One figure per rate of loss, and those of the flip-flop.
 pub fn run(effort: &Effort) -> Vec<Figure> {

@@ -11,7 +11,7 @@ use crate::membership::net::Net;
 use crate::membership::ours::Ours;
 use crate::membership::score::{less_is_better, seconds};
 
-const LIMIT: Duration = Duration::from_secs(300);
+const LIMIT: Duration = Duration::from_mins(5);
 
 type Cut = fn(Node, Node) -> bool;
 

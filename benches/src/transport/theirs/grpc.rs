@@ -1,6 +1,5 @@
 //! gRPC by `tonic`: raw bytes as messages, so that no codec is measured.
 
-use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -75,7 +74,7 @@ struct EchoServer {
 }
 
 type Replies = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
-type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, Infallible>> + Send>>;
+type BoxedFuture<T> = Pin<Box<dyn Future<Output = Result<T, !>> + Send>>;
 
 impl UnaryService<Bytes> for EchoServer {
     type Response = Bytes;
@@ -120,10 +119,10 @@ impl NamedService for EchoServer {
 
 impl Service<http::Request<Body>> for EchoServer {
     type Response = http::Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = BoxedFuture<Self::Response>;
 
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

@@ -88,7 +88,7 @@ fn node_isolated_for_an_hour_rejoins_without_an_election() {
     let term = cluster.term();
     let isolated = others(&cluster, leader)[0];
     cluster.isolate(isolated);
-    cluster.run(Duration::from_secs(3600));
+    cluster.run(Duration::from_hours(1));
     assert_eq!(cluster.raft(isolated).soft_state().role, Role::PreCandidate);
     cluster.cuts.clear();
     cluster.run(1000 * MS);

@@ -29,7 +29,7 @@ impl Spans {
             if self.kept.len() == KEPT_MAX {
                 let mut is_kept = false;
                 self.kept.retain(|_| {
-                    is_kept = !is_kept;
+                    is_kept.toggle();
                     is_kept
                 });
                 self.every *= 2;

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, TryLockError};
 use std::future::pending;
 use std::io::{self, Read};
+use std::mem::DropGuard;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::AsFd;
 #[cfg(target_os = "linux")]
@@ -175,7 +176,7 @@ fn check_program(program: &str) -> std::result::Result<(), &'static str> {
     let start = String::from_utf8_lossy(&start);
     let Some(script) = start.strip_prefix("#!") else {
         let is_binary = read.is_err() || start.contains('\0');
-        return is_binary.then_some(()).ok_or("it does not begin with `#!`");
+        return is_binary.ok_or("it does not begin with `#!`");
     };
     let line = script.split('\n').next().unwrap_or_default();
     match line.split_whitespace().next() {
@@ -609,7 +610,7 @@ async fn call(hooks: &Hooks, words: &[String], role: &str, epoch: &str) -> bool 
     let status = match command.process_group(0).stdin(Stdio::null()).spawn() {
         // Without `kill`, the children of `lost` may be all that still stops the program.
         Ok(mut child) if hooks.kill.is_empty() => child.wait().await,
-        Ok(child) => KillGroupOnDrop(child).0.wait().await,
+        Ok(child) => DropGuard::new(child, kill_abandoned).wait().await,
         Err(error) => Err(error),
     };
     has_succeeded(&command, role, status)
@@ -617,16 +618,12 @@ async fn call(hooks: &Hooks, words: &[String], role: &str, epoch: &str) -> bool 
 
 /// Kills an abandoned command with its children. The children of `lost` would otherwise stop the
 /// program's next run.
-struct KillGroupOnDrop(Child);
-
-impl Drop for KillGroupOnDrop {
-    fn drop(&mut self) {
-        if let Err(error) = kill_group(&self.0) {
-            say(
-                Log::Stderr,
-                &format!("cannot kill `lost` or `kill`: {error}"),
-            );
-        }
+fn kill_abandoned(child: Child) {
+    if let Err(error) = kill_group(&child) {
+        say(
+            Log::Stderr,
+            &format!("cannot kill `lost` or `kill`: {error}"),
+        );
     }
 }
 

@@ -49,7 +49,7 @@ const REPLACED: &str = "replaced-";
 const CA_DAYS: u32 = 3650;
 /// The maximum number of initial voters. Further nodes only join: more voters slow every write.
 const BOOTSTRAP_VOTERS_MAX: u64 = 5;
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -383,7 +383,7 @@ impl Authority {
         let mut names = certificates
             .iter()
             .flat_map(|certificate| &certificate.names);
-        let cluster = names.find_map(|name| name.strip_prefix("ca.")?.strip_suffix(".quorate"));
+        let cluster = names.find_map(|name| name.strip_circumfix("ca.", ".quorate"));
         let cluster = cluster.ok_or_else(|| {
             format!(
                 "{} is not the CA of a cluster that `quorate certs new` made",

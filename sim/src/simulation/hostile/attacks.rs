@@ -514,7 +514,7 @@ fn cluster_settings(random: &mut Random, _: &Knowledge) -> Command {
 
 fn placement(random: &mut Random, it: &Knowledge) -> Command {
     let peer = it.victim();
-    let lasts = Duration::from_secs(3_600);
+    let lasts = Duration::from_hours(1);
     Command::Placement(match random.below(4) {
         0 => PlacementCommand::Pause { lasts },
         _ if peer.node == it.me.node => PlacementCommand::Resume { pause: it.last },
