@@ -2,6 +2,8 @@
 
 mod harness;
 
+use std::assert_matches;
+
 use harness::{Cluster, address};
 use quorate_core::control::{self, Effect, Refused};
 use quorate_core::health::{PartitionStatus, Relay};
@@ -155,17 +157,11 @@ fn removed_learner_is_rejected_until_it_is_admitted() {
     let refused = ask(&mut cluster, 3, add.clone());
     assert_eq!(refused, Err(Refusal::Removed { node, at: index }));
     let admitted = decide(&mut cluster, 3, control::Command::AdmitNode { node });
-    assert!(
-        matches!(admitted, Ok(Answer::Applied { .. })),
-        "{admitted:?}"
-    );
+    assert_matches!(admitted, Ok(Answer::Applied { .. }));
     let is_applied = |c: &Cluster| c.node(3).view().control().state().removed().is_empty();
     cluster.run_until(1_000, "the node that is asked has applied it", is_applied);
     let added = ask(&mut cluster, 3, add);
-    assert!(
-        matches!(&added, Ok(Answer::Added(member)) if member.node == node),
-        "{added:?}"
-    );
+    assert_matches!(&added, Ok(Answer::Added(member)) if member.node == node);
     cluster.run_until(10_000, "it is a member of all again", all_alive);
 }
 
@@ -209,7 +205,7 @@ fn removed_voter_is_demoted_first_also_if_it_leads() {
         let node = NodeId(removed);
         let voter = removed % 3 + 1;
         let answer = decide(&mut cluster, voter, control::Command::RemoveNode { node });
-        assert!(matches!(answer, Ok(Answer::Applied { .. })), "{answer:?}");
+        assert_matches!(answer, Ok(Answer::Applied { .. }));
         cluster.run_until(20_000, "everyone has let it go", |c| is_removed(c, removed));
         cluster.run_for(1_000);
         let by_transfer = |node| {
@@ -340,7 +336,7 @@ fn add_node_finds_a_removal_that_is_not_applied_yet_after_a_restart() {
     cluster.kill(2);
     cluster.start(2);
     let added = ask(&mut cluster, 2, Command::AddNode { node, address });
-    assert!(matches!(added, Err(Refusal::Removed { .. })), "{added:?}");
+    assert_matches!(added, Err(Refusal::Removed { .. }));
 }
 
 #[test]
@@ -353,7 +349,7 @@ fn add_node_needs_the_right_address_and_node_id() {
         address: address(at),
     };
     let added = ask(&mut cluster, 2, add(5, 5));
-    assert!(matches!(&added, Ok(Answer::Added(member)) if member.node == NodeId(5)));
+    assert_matches!(&added, Ok(Answer::Added(member)) if member.node == NodeId(5));
     cluster.run_until(5_000, "it is introduced to all", all_alive);
     let nobody = Refusal::NobodyAnswered {
         seeds: vec![address(9)],
@@ -499,7 +495,7 @@ fn add_node_reports_the_removal_of_a_node_that_still_votes() {
     let (node, address) = (NodeId(1), address(1));
     apply(&mut cluster, control::Command::RemoveNode { node });
     let added = ask(&mut cluster, 1, Command::AddNode { node, address });
-    assert!(matches!(added, Err(Refusal::Removed { .. })), "{added:?}");
+    assert_matches!(added, Err(Refusal::Removed { .. }));
     add_again(&mut cluster, 1);
 }
 
@@ -507,7 +503,7 @@ fn add_again(cluster: &mut Cluster, id: u64) {
     let (node, address) = (NodeId(id), address(id));
     apply(cluster, control::Command::AdmitNode { node });
     let added = ask(cluster, 1, Command::AddNode { node, address });
-    assert!(matches!(added, Ok(Answer::Added(_))), "{added:?}");
+    assert_matches!(added, Ok(Answer::Added(_)));
 }
 
 fn has_caught_up(cluster: &Cluster, node: u64) -> bool {
@@ -643,7 +639,7 @@ fn node_that_missed_the_admission_of_the_leader_catches_up() {
         remove: [NodeId(if leader == 2 { 3 } else { 2 })].into(),
     };
     let answer = decide(&mut cluster, leader, control::Command::ChangeVoters(change));
-    assert!(matches!(answer, Ok(Answer::Applied { .. })), "{answer:?}");
+    assert_matches!(answer, Ok(Answer::Applied { .. }));
     let to = Some(node);
     let answer = ask(&mut cluster, leader, Command::TransferLeadership { to });
     assert!(answer.is_ok(), "{answer:?}");
@@ -713,7 +709,7 @@ fn removed_initial_voters_with_empty_disks_bootstrap_no_second_cluster() {
         cluster.lose_disk(node);
         let node = NodeId(node);
         let answer = decide(&mut cluster, 4, control::Command::RemoveNode { node });
-        assert!(matches!(answer, Ok(Answer::Applied { .. })), "{answer:?}");
+        assert_matches!(answer, Ok(Answer::Applied { .. }));
     }
     cluster.run_until(10_000, "all have applied it", |c| is_removed(c, 3));
     cluster.notices.clear();

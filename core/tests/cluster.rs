@@ -3,6 +3,8 @@
 
 mod harness;
 
+use std::assert_matches;
+
 use harness::{Cluster, address, primary};
 use quorate_core::control::{self, Effect, PlacementCommand, Refused, RoleSpec, SessionCommand};
 use quorate_core::id::{Epoch, NodeId, RequestId, RoleName};
@@ -117,7 +119,7 @@ fn a_killed_leader_is_replaced_and_its_epoch_refused() {
     cluster.command(leader, Command::Join { seeds });
     cluster.run_until(20_000, "the old leader is back", |c| everyone_alive(c, 5));
     let refused = outcome(&mut cluster, leader, write(old, "k"));
-    assert!(matches!(refused, Err(Refused::StaleEpoch { current, .. }) if current > old));
+    assert_matches!(refused, Err(Refused::StaleEpoch { current, .. }) if current > old);
     assert_eq!(
         outcome(&mut cluster, leader, write(new, "k")),
         Ok(Effect::Written { version: 3 })

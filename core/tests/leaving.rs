@@ -2,6 +2,7 @@
 
 mod harness;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use harness::{Cluster, address};
@@ -173,10 +174,7 @@ fn voter_with_an_empty_disk_does_not_leave_while_its_old_vote_counts() {
         c.answers.contains_key(&ticket)
     });
     let answer = &cluster.answers[&ticket];
-    assert!(
-        matches!(answer, Err(Refusal::StillVotes { .. })),
-        "{answer:?}"
-    );
+    assert_matches!(answer, Err(Refusal::StillVotes { .. }));
 }
 
 #[test]
@@ -281,10 +279,7 @@ fn only_voter_does_not_leave_while_its_successor_is_down() {
         c.answers.contains_key(&ticket)
     });
     let answer = &cluster.answers[&ticket];
-    assert!(
-        matches!(answer, Err(Refusal::StillVotes { .. })),
-        "{answer:?}"
-    );
+    assert_matches!(answer, Err(Refusal::StillVotes { .. }));
 }
 
 /// Their configuration names voters that are gone, and no other node can confirm the leader.
@@ -323,10 +318,7 @@ fn only_voter_that_has_restarted_does_not_leave_a_member_behind() {
             cluster.kill(1);
             cluster.run_until(1_000, "n2 leads", |c| voters(c) == set([2]));
         } else {
-            assert!(
-                matches!(answer, Err(Refusal::StillVotes { .. })),
-                "{answer:?}"
-            );
+            assert_matches!(answer, Err(Refusal::StillVotes { .. }));
         }
     }
 }

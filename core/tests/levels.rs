@@ -2,6 +2,8 @@
 
 mod harness;
 
+use std::assert_matches;
+
 use harness::{Cluster, address};
 use quorate_core::control::{self, Effect, Outcome, Refused};
 use quorate_core::id::NodeId;
@@ -235,8 +237,5 @@ fn node_halts_on_a_snapshot_of_an_unsupported_level_and_does_not_acknowledge_it(
     })));
     let (now, mut actions) = (Time::from_millis(older.now), Vec::new());
     follower.step(now, Event::Received { link, message }, &mut actions);
-    assert!(
-        matches!(actions.last(), Some(Action::Halt(_))),
-        "{actions:?}"
-    );
+    assert_matches!(actions.last(), Some(Action::Halt(_)), "{actions:?}");
 }

@@ -4,6 +4,8 @@
 #[allow(dead_code)]
 mod harness;
 
+use std::assert_matches;
+
 use harness::{Cluster, address};
 use quorate_core::control::{self, Effect, Guard, MachineCommand, MachineOperation, Refused};
 use quorate_core::id::{ClientId, Epoch, LogIndex, MachineName, RequestId};
@@ -108,7 +110,7 @@ fn command_under_an_old_epoch_reaches_no_machine() {
     let held = epoch(&cluster);
     let stale = command(vec![1], guard(Epoch(held.0 + 1)));
     let (_, refused) = propose(&mut cluster, 1, 1, stale);
-    assert!(matches!(refused, Err(Refused::StaleEpoch { current, .. }) if current == held));
+    assert_matches!(refused, Err(Refused::StaleEpoch { current, .. }) if current == held);
     let (_, done) = propose(&mut cluster, 1, 2, command(vec![2], guard(held)));
     assert_eq!(done, Ok(Effect::MachineCommandCommitted));
     assert_eq!(applied_by(&cluster, 1), [2]);
@@ -212,7 +214,7 @@ fn writes_during_a_backup_begin_no_snapshot_that_would_replace_it() {
         is_last: true,
     };
     cluster.command(1, saved);
-    assert!(matches!(cluster.answers[&backup], Ok(Answer::Backup(_))));
+    assert_matches!(cluster.answers[&backup], Ok(Answer::Backup(_)));
     assert_eq!(saves(&cluster), [index]);
 }
 

@@ -5,6 +5,7 @@
 #[allow(dead_code, reason = "other tests use the rest of it")]
 mod harness;
 
+use std::assert_matches;
 use std::net::SocketAddr;
 
 use harness::recorder::Recording;
@@ -138,10 +139,10 @@ fn truncated_recording_is_replayed_up_to_its_last_whole_step() {
         let replayed = replay_recording(&bytes[..cut], |_, _, _, _| {});
         match cut {
             0..12 => assert_eq!(replayed, Err(ReplayError::NotARecording), "cut at {cut}"),
-            _ if cut < head => assert!(
-                matches!(replayed, Err(ReplayError::NoStart { offset }) if offset <= cut),
-                "cut at {cut}: {replayed:?}"
-            ),
+            _ if cut < head => {
+                assert_matches!(replayed, Err(ReplayError::NoStart { offset }) if offset <= cut,
+                    "cut at {cut}");
+            }
             _ => {
                 let whole = ends.iter().filter(|end| **end <= cut).count();
                 let valid = whole.checked_sub(1).map_or(head, |last| ends[last]);
@@ -342,7 +343,7 @@ fn an_event_too_long_for_a_frame_is_refused_and_leaves_no_trace() {
     writer.before(Time(1), &Event::Tick).unwrap();
     writer.after(&[]);
     let refused = writer.before(Time(2), &huge);
-    assert!(matches!(refused, Err(TooLong { len }) if len > FRAME_BYTES_MAX));
+    assert_matches!(refused, Err(TooLong { len }) if len > FRAME_BYTES_MAX);
     assert_eq!(writer.next(), 2);
     let kept = writer.take();
     let mut twin = Writer::new();

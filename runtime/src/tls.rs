@@ -558,6 +558,8 @@ fn encrypt_needs(error: EncryptError) -> Needs {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
     use super::*;
@@ -818,10 +820,7 @@ mod tests {
         assert!(server.seal(b"more").is_err());
         assert!(server.open(&wire).1.is_err());
         assert!(server.session.close(&mut server.out).is_err() && server.take_output().is_empty());
-        assert!(matches!(
-            client.open(&alert),
-            (_, Err(Error::AlertReceived(_)))
-        ));
+        assert_matches!(client.open(&alert), (_, Err(Error::AlertReceived(_))));
     }
 
     #[test]
@@ -952,9 +951,9 @@ mod tests {
         let (mut client, mut server) = (Party::new(ours.client()), Party::new(theirs.server()));
         let (here, _) = shake(&mut client, &mut server, usize::MAX);
         let refusal = here.expect_err("refused");
-        assert!(matches!(
+        assert_matches!(
             crate::PeerRefusal::of_tls(&refusal),
             crate::PeerRefusal::WrongCluster { .. }
-        ));
+        );
     }
 }

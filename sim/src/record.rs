@@ -421,6 +421,8 @@ fn link_of(event: &Event) -> Option<LinkId> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::engine::des;
     use crate::scenarios;
@@ -459,6 +461,6 @@ mod tests {
         let mut events = record.all.iter();
         let restart = events.rfind(|it| matches!(it.what, What::Started { .. }));
         let cause = &record.all[restart.unwrap().cause.unwrap()].what;
-        assert!(matches!(cause, What::Crashed { .. }), "{cause:?}");
+        assert_matches!(cause, What::Crashed { .. });
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the command line: its output and exit codes.
 
+use std::assert_matches;
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
@@ -697,10 +698,7 @@ fn nodes_that_restart_one_by_one_beside_a_dead_member_are_not_advised_to_stop() 
         let cluster = format!("nodes 7\nconfig split_brain {rule}\nclients none\nmessages none\n");
         let out = printed(&(cluster + events), &[]);
         let advice = Vec::from_iter(out.lines().filter(|it| it.contains("advised to")));
-        assert!(
-            matches!(advice[..], [only] if only.contains(" n2 ")),
-            "{advice:?}"
-        );
+        assert_matches!(advice[..], [only] if only.contains(" n2 "));
     }
 }
 

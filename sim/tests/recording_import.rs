@@ -1,6 +1,7 @@
 //! Writes the boots of a simulated run as recordings, as real nodes do, and checks that importing
 //! them gives the same run.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -433,7 +434,7 @@ fn bad_recording_is_reported_with_its_file_and_position() {
     let copy = directory.join("n9-000009.recording");
     std::fs::write(&copy, bytes).expect("written");
     let twice = recording_import::read(std::slice::from_ref(&directory));
-    assert!(matches!(twice, Err(ImportError::Twice { .. })), "{twice:?}");
+    assert_matches!(twice, Err(ImportError::Twice { .. }));
 }
 
 #[test]
@@ -450,10 +451,10 @@ fn torn_start_in_a_directory_is_skipped_and_a_node_without_recording_is_an_error
         assert!(stderr(&replayed).contains(&format!("{name}: skipped")));
 
         let named = recording_import::read(&[directory.clone(), directory.join(name)]);
-        assert!(matches!(named, Err(ImportError::Replay { .. })));
+        assert_matches!(named, Err(ImportError::Replay { .. }));
         std::fs::write(alone.join(name), torn).expect("written");
         let only = recording_import::read(std::slice::from_ref(&alone));
-        assert!(matches!(only, Err(ImportError::Replay { .. })));
+        assert_matches!(only, Err(ImportError::Replay { .. }));
     }
     assert_eq!(replay(&directory, "n9").status.code(), Some(2));
 }

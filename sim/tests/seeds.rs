@@ -1,5 +1,6 @@
 //! The first seeds violate no property, and a run depends only on its plan.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
@@ -240,7 +241,7 @@ fn pings_that_waited_for_the_end_of_a_cut_do_not_make_the_link_bad() {
     );
     let is_link = |notice: &Notice| matches!(notice, Notice::Link(_));
     let last = all.iter().rfind(|(_, notice)| is_link(notice));
-    assert!(matches!(last, Some((25..=27, _))), "{last:?}");
+    assert_matches!(last, Some((25..=27, _)));
 }
 
 /// The queue panics if the timeout is scheduled in the past.

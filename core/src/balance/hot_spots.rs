@@ -156,6 +156,8 @@ fn add(bucket: &mut Vec<Counter>, table: &str, key: Option<u64>) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::seed::{Seed, Stream};
 
@@ -187,7 +189,7 @@ mod tests {
         for _ in 0..HOT_COUNT {
             spots.count(Time::from_millis(130_000), "users", None, &mut changes);
         }
-        assert!(matches!(changes[..], [HotSpot { is_hot: true, .. }]));
+        assert_matches!(changes[..], [HotSpot { is_hot: true, .. }]);
     }
 
     #[test]
@@ -213,10 +215,7 @@ mod tests {
             "between the levels nothing changes"
         );
         let cooled = run(&mut spots, 120..200, 500, 0);
-        assert!(
-            matches!(&cooled[..], [HotSpot { is_hot: false, .. }]),
-            "{cooled:?}"
-        );
+        assert_matches!(&cooled[..], [HotSpot { is_hot: false, .. }]);
         assert!(!spots.count(Time::from_millis(200_000), "orders", None, &mut Vec::new()));
     }
 

@@ -122,6 +122,7 @@ pub(super) fn is_prefix(name: &str, table: &str) -> bool {
 mod tests {
     use alloc::string::ToString;
     use alloc::vec;
+    use core::assert_matches;
 
     use super::*;
 
@@ -160,6 +161,6 @@ mod tests {
             .collect();
         offer.apply(Change::Tables { role: None, names });
         let refused = offer.encode();
-        assert!(matches!(refused, Err(StateRefused::Value { .. })));
+        assert_matches!(refused, Err(StateRefused::Value { .. }));
     }
 }

@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::assert_matches;
 use core::time::Duration;
 
 use super::load::exp2;
@@ -622,10 +623,7 @@ fn request_for_several_tables_needs_one_node_with_all_of_them() {
     );
     let all = ["countries", "orders", "users"];
     let apart = table.picked(&reads(&all), 0);
-    assert!(
-        matches!(apart, Err(NoTarget::NotTogether { .. })),
-        "{apart:?}"
-    );
+    assert_matches!(apart, Err(NoTarget::NotTogether { .. }));
     let writes = |writes, reads| Request {
         writes: both(writes),
         reads: both(reads),
@@ -647,10 +645,7 @@ fn request_for_several_tables_needs_one_node_with_all_of_them() {
     };
     assert_eq!(table.picked(&anything, 0), several);
     let read_only = table.picked(&Request::write("countries"), 0);
-    assert!(
-        matches!(read_only, Err(NoTarget::ReadOnlyTable { .. })),
-        "{read_only:?}"
-    );
+    assert_matches!(read_only, Err(NoTarget::ReadOnlyTable { .. }));
 }
 
 #[test]

@@ -812,6 +812,8 @@ fn is_redundant(command: &Command, pending: &Command) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::id::Peer;
     use crate::seed::{Seed, Stream};
@@ -1053,7 +1055,7 @@ mod tests {
             let repeated = ticks.filter(|at| !step(&mut control, *at, Input::Tick).is_empty());
             assert_eq!(repeated.collect::<Vec<_>>(), [200, 400, 800]);
             let out = step(&mut control, 950, Input::Leader(Some(NodeId(3))));
-            assert!(matches!(out[..], [Output::Send { to: NodeId(3), .. }]));
+            assert_matches!(out[..], [Output::Send { to: NodeId(3), .. }]);
         }
     }
 

@@ -507,6 +507,8 @@ fn stale(current: RoleState) -> Refused {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::control::{KEY_MAX, VALUE_MAX, demotion_request, outside_client};
 
@@ -605,7 +607,7 @@ mod tests {
             Err(Refused::OtherVersion { current: 1 })
         );
         let fenced = apply(5, write_if(0, 1));
-        assert!(matches!(fenced, Err(Refused::StaleEpoch { .. })));
+        assert_matches!(fenced, Err(Refused::StaleEpoch { .. }));
         assert_eq!(apply(5, write_if(1, 1)), Ok(Effect::Written { version: 2 }));
     }
 
@@ -744,10 +746,7 @@ mod tests {
         assert!(log.append(grant(peer(1, 1), 0)).is_ok());
         assert!(log.append(grant(peer(2, 1), 2)).is_ok());
         let stale = log.append_as(7, 1, write(2, b"a"));
-        assert!(
-            matches!(stale, Err(Refused::StaleEpoch { .. })),
-            "{stale:?}"
-        );
+        assert_matches!(stale, Err(Refused::StaleEpoch { .. }));
         let written = Ok(Effect::Written { version: 1 });
         assert_eq!(log.append_as(7, 1, write(3, b"a")), written);
         // Duplicates of both tries that come late.
@@ -755,7 +754,7 @@ mod tests {
         assert_eq!(log.append_as(7, 1, write(3, b"a")), written);
         assert_eq!(log.state.register("k").map(|r| r.version), Some(1));
         let regrant = log.append_as(8, 1, grant(peer(1, 2), 2));
-        assert!(matches!(regrant, Err(Refused::StaleEpoch { .. })));
+        assert_matches!(regrant, Err(Refused::StaleEpoch { .. }));
         let granted = Ok(Effect::Granted { epoch: Epoch(9) });
         assert_eq!(log.append_as(8, 1, grant(peer(1, 2), 3)), granted);
     }

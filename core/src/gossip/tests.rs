@@ -4,6 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec;
+use core::assert_matches;
 
 use super::*;
 use crate::membership::testing;
@@ -514,7 +515,7 @@ fn writes_out_of_bounds_are_refused_and_change_nothing() {
     let refused = (1..=4)
         .map(|key| cluster.set(1, &format!("k{key}"), &long))
         .find_map(Result::err);
-    assert!(matches!(refused, Some(StateRefused::NodeBytes { .. })));
+    assert_matches!(refused, Some(StateRefused::NodeBytes { .. }));
     assert!(refused.unwrap().to_string().contains("16384"));
 }
 

@@ -1,6 +1,7 @@
 //! When a member becomes unreachable, and when lists and statuses are published.
 
 use alloc::vec;
+use core::assert_matches;
 
 use super::*;
 use crate::cluster::testing::Owners;
@@ -424,10 +425,7 @@ fn connected_member_that_returns_is_measured_and_keeps_what_it_published() {
     let changes = [(node, LinkState::Bad), (node, LinkState::Good)];
     assert_eq!(scenario.changed, changes);
     scenario.run(SETTLE * 2);
-    assert!(matches!(
-        scenario.health.status(),
-        PartitionStatus::OneWay { .. }
-    ));
+    assert_matches!(scenario.health.status(), PartitionStatus::OneWay { .. });
 
     // It leaves, and its next boot was connected before.
     scenario.lose(2, true);
@@ -449,10 +447,7 @@ fn list_of_a_member_counts_again_when_it_has_left_and_joins_in_the_same_boot() {
     scenario.join(2);
     scenario.run(SETTLE * 2);
     let status = scenario.health.status();
-    assert!(
-        matches!(status, PartitionStatus::Bridged { .. }),
-        "{status:?}"
-    );
+    assert_matches!(status, PartitionStatus::Bridged { .. });
 }
 
 /// The given relay forwards to node 2.

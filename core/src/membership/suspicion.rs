@@ -362,6 +362,8 @@ impl Membership {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
 
     const TIMEOUT: SuspicionTimeout = SuspicionTimeout {
@@ -438,10 +440,7 @@ mod tests {
             Some(1000),
             "a deadline in the past fires at once"
         );
-        assert!(matches!(
-            over(&mut suspicions, 2500),
-            Some(Due::Expired(..))
-        ));
+        assert_matches!(over(&mut suspicions, 2500), Some(Due::Expired(..)));
         assert_eq!(due(&suspicions), None);
     }
 
@@ -466,8 +465,9 @@ mod tests {
             Some(Due::Postponed)
         );
         assert_eq!(due(&suspicions), Some(12_000));
-        assert!(
-            matches!(over(&mut suspicions, 12_000), Some(Due::Expired(..))),
+        assert_matches!(
+            over(&mut suspicions, 12_000),
+            Some(Due::Expired(..)),
             "healthy again"
         );
     }
@@ -485,10 +485,7 @@ mod tests {
         suspicions.postpone(Time(7000), false);
         assert_eq!(over(&mut suspicions, 12_999), None);
         suspicions.postpone(Time(13_000), false);
-        assert!(matches!(
-            over(&mut suspicions, 13_000),
-            Some(Due::Expired(..))
-        ));
+        assert_matches!(over(&mut suspicions, 13_000), Some(Due::Expired(..)));
     }
 
     #[test]
@@ -514,6 +511,6 @@ mod tests {
         assert_eq!(ends_at, Time(6100), "the suspicion begins again");
         suspicions.on_declared_dead(suspect);
         assert_eq!(due(&suspicions), Some(200));
-        assert!(matches!(over(&mut suspicions, 200), Some(Due::Expired(..))));
+        assert_matches!(over(&mut suspicions, 200), Some(Due::Expired(..)));
     }
 }

@@ -616,6 +616,8 @@ fn hang_up(link: LinkId) -> Output {
 
 #[cfg(test)]
 mod tests {
+    use core::assert_matches;
+
     use super::*;
     use crate::membership::{self, Nack};
     use crate::seed::{Seed, Stream};
@@ -1004,10 +1006,7 @@ mod tests {
             step(&mut links, 0, Input::Down { link });
         }
         let out = step(&mut links, 0, known(6));
-        assert!(
-            matches!(out[..], [Output::Act(Action::Dial { .. })]),
-            "{out:?}"
-        );
+        assert_matches!(out[..], [Output::Act(Action::Dial { .. })]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Tests of placement on the leader: each changes the cluster state and checks the proposals.
 
+use core::assert_matches;
+
 use super::*;
 use crate::cluster::testing::Owners;
 use crate::control::RoleState;
@@ -950,7 +952,7 @@ mod exclusive {
         fixture.owners.apply(6, expire(&role, 5));
         assert_eq!(step(&mut fixture, 0, leading), []);
         let out = step(&mut fixture, 3_300, tick);
-        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
+        assert_matches!(out[..], [Command::GrantRole { .. }]);
     }
 
     #[test]
@@ -960,7 +962,7 @@ mod exclusive {
         assert_eq!(step(&mut fixture, 0, leading), []);
         assert_eq!(step(&mut fixture, 60_000, applied(6, expire(&role, 5))), []);
         let out = step(&mut fixture, 63_300, tick);
-        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
+        assert_matches!(out[..], [Command::GrantRole { .. }]);
     }
 
     #[test]
@@ -973,7 +975,7 @@ mod exclusive {
         assert_eq!(deadline, Some(Time::from_millis(63_300)));
         assert_eq!(step(&mut fixture, 63_300, tick), [expire(&role, 5)]);
         let out = step(&mut fixture, 63_301, applied(6, expire(&role, 5)));
-        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
+        assert_matches!(out[..], [Command::GrantRole { .. }]);
     }
 
     #[test]
@@ -1000,12 +1002,12 @@ mod exclusive {
         let mut confirmed = fixture.clone();
         assert_eq!(step(&mut fixture, 21_999, tick), []);
         let out = step(&mut fixture, 22_000, tick);
-        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
+        assert_matches!(out[..], [Command::GrantRole { .. }]);
 
         let expected = Epoch(5);
         let has_stopped = applied(4_000, Command::ReleaseRole { role, expected });
         let out = step(&mut confirmed, 1, has_stopped);
-        assert!(matches!(out[..], [Command::GrantRole { .. }]), "{out:?}");
+        assert_matches!(out[..], [Command::GrantRole { .. }]);
     }
 
     #[test]
@@ -2201,7 +2203,7 @@ mod restarts {
         assert_eq!(cluster.at(1), Ok(Some(3)));
         (cluster.fixture).set_member(peer(2, 2), MemberState::Dead, |_| {});
         let end = cluster.at(2);
-        assert!(matches!(end, Err(RestartEnd::TooFewVoters { .. })));
+        assert_matches!(end, Err(RestartEnd::TooFewVoters { .. }));
     }
 
     #[test]
@@ -2210,10 +2212,7 @@ mod restarts {
         assert_eq!(cluster.at(1), Ok(Some(2)));
         let gossip = &mut cluster.fixture.owners.gossip;
         gossip.set_entry(peer(3, 1), STALLED_KEY.into(), Vec::new().into());
-        assert!(matches!(
-            cluster.at(2),
-            Err(RestartEnd::TooFewVoters { .. })
-        ));
+        assert_matches!(cluster.at(2), Err(RestartEnd::TooFewVoters { .. }));
     }
 
     #[test]

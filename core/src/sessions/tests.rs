@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use super::copy_queues::COPIES_MAX;
 use super::*;
@@ -229,7 +230,7 @@ fn owner_that_was_replaced_can_neither_save_nor_report_a_session_as_lost() {
     cluster.learn(1);
     cluster.run();
     cluster.tick(600);
-    assert!(matches!(cluster.answers[&resumed], Answer::Held(_)));
+    assert_matches!(cluster.answers[&resumed], Answer::Held(_));
     let record = cluster.held(4, holder(4, 1), Request::Resume);
     assert!([0, 1].contains(&record.sequence));
 }
@@ -552,7 +553,7 @@ fn restarted_node_does_not_take_an_answer_for_its_last_process() {
     cluster.step(3, Input::Received { from, message });
     assert_eq!(cluster.answers, BTreeMap::new());
     cluster.run();
-    assert!(matches!(&cluster.answers[&1], Answer::Held(it) if it.holder.peer == next));
+    assert_matches!(&cluster.answers[&1], Answer::Held(it) if it.holder.peer == next);
 }
 
 #[test]
@@ -676,7 +677,7 @@ fn backup_that_asks_and_confirms_nothing_fills_no_memory() {
         cluster.place(1, Some(4));
         cluster.tick(0);
         cluster.tick(500);
-        assert!(matches!(cluster.answers[&ticket], Answer::Held(_)));
+        assert_matches!(cluster.answers[&ticket], Answer::Held(_));
     }
 }
 

@@ -3,6 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use super::*;
 use crate::control::transactions::Decision;
@@ -356,7 +357,7 @@ fn restarted_participant_confirms_nothing_before_its_host_has_recovered() {
     };
     assert_eq!(step(finish()), []);
     let asked = step(Input::Recovered(vec![transaction]));
-    assert!(matches!(asked[..], [Output::Propose(_)]), "{asked:?}");
+    assert_matches!(asked[..], [Output::Propose(_)]);
     assert_eq!(step(finish()), [], "any node could send that");
     let [Output::Propose(command)] = &asked[..] else {
         unreachable!("it asks the log");
@@ -563,7 +564,7 @@ fn lone_participant_that_has_refused_does_not_do_it_when_it_is_asked_again() {
     let message = again;
     cluster.step(1, Input::Received { from, message });
     cluster.run();
-    assert!(matches!(cluster.outcomes[..], [Outcome::Aborted { .. }]));
+    assert_matches!(cluster.outcomes[..], [Outcome::Aborted { .. }]);
     assert_eq!(cluster.hosts[1].ended.len(), 0);
     assert_eq!(cluster.hosts[0].machine.deadline(), None, "it is confirmed");
 }
@@ -842,7 +843,7 @@ fn coordinator_that_never_finishes_leaves_room_for_others() {
     cluster.messages.clear();
     cluster.begin(1, &[(1, YES), (2, YES)]);
     cluster.run();
-    assert!(matches!(cluster.outcomes[..], [Outcome::Committed]));
+    assert_matches!(cluster.outcomes[..], [Outcome::Committed]);
 }
 
 #[test]
@@ -1015,7 +1016,7 @@ fn one_of_several_participants_refuses_only_when_it_has_undone() {
     ] {
         machine.step(Time::ZERO, input, &mut out);
     }
-    assert!(matches!(out[..], [Output::Prepare { .. }]), "{out:?}");
+    assert_matches!(out[..], [Output::Prepare { .. }]);
     machine.step(Time::ZERO, Input::Finished { transaction }, &mut out);
     let sent = [
         Message::Vote { transaction, vote },
@@ -1286,10 +1287,7 @@ fn transaction_aborts_if_another_node_has_used_its_id_at_a_participant() {
         cluster.begin(1, operations);
         cluster.run();
         let outcomes = &cluster.outcomes[..];
-        assert!(
-            matches!(outcomes, [Outcome::Aborted { .. }]),
-            "{outcomes:?}"
-        );
+        assert_matches!(outcomes, [Outcome::Aborted { .. }]);
         cluster.settle();
         let retransmission = cluster.hosts[0].machine.deadline();
         assert_eq!(retransmission, None, "the abort is confirmed");

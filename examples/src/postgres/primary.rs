@@ -77,6 +77,7 @@ struct Waiting {
 }
 
 /// Whether a holder of the role may be the primary.
+#[derive(Debug)]
 enum Verdict {
     /// Commits then wait for the first of these sets, and the log names the second.
     Promote(BTreeSet<NodeId>, BTreeSet<NodeId>),
@@ -938,6 +939,8 @@ fn compare_positions(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn standby(timeline: u64, bytes: u64) -> DataState {
@@ -975,14 +978,14 @@ mod tests {
     fn log_names_no_standby_while_all_lack_something() {
         let answers = BTreeMap::from([(NodeId(3), standby(1, 480))]);
         let verdict = compare_positions(standby(1, 500), &answers, &BTreeSet::new(), false);
-        assert!(matches!(verdict, Verdict::Promote(_, logged) if logged.is_empty()));
+        assert_matches!(verdict, Verdict::Promote(_, logged) if logged.is_empty());
     }
 
     #[test]
     fn commits_do_not_wait_for_a_standby_that_is_ahead_on_an_old_timeline() {
         let answers = BTreeMap::from([(NodeId(3), standby(1, 900)), (NodeId(4), standby(1, 400))]);
         let verdict = compare_positions(standby(2, 500), &answers, &BTreeSet::new(), false);
-        assert!(matches!(verdict, Verdict::Promote(names, _) if names == [NodeId(4)].into()));
+        assert_matches!(verdict, Verdict::Promote(names, _) if names == [NodeId(4)].into());
     }
 
     #[test]
@@ -994,7 +997,7 @@ mod tests {
         };
         for own in [standby(1, 900), old_primary] {
             let verdict = compare_positions(own, &answers, &BTreeSet::new(), false);
-            assert!(matches!(verdict, Verdict::HandOver(NodeId(3))));
+            assert_matches!(verdict, Verdict::HandOver(NodeId(3)));
         }
     }
 
@@ -1007,7 +1010,7 @@ mod tests {
         for (bytes, next) in [(500, NodeId(3)), (490, NodeId(4))] {
             let answers = BTreeMap::from([(NodeId(3), standby(1, bytes)), (NodeId(4), draining)]);
             let verdict = compare_positions(standby(1, 480), &answers, &BTreeSet::new(), false);
-            assert!(matches!(verdict, Verdict::HandOver(node) if node == next));
+            assert_matches!(verdict, Verdict::HandOver(node) if node == next);
         }
     }
 
@@ -1018,9 +1021,9 @@ mod tests {
             ..standby(1, 500)
         };
         let verdict = |answers| compare_positions(nofailover, &answers, &BTreeSet::new(), false);
-        assert!(matches!(verdict(BTreeMap::new()), Verdict::Wait(_)));
+        assert_matches!(verdict(BTreeMap::new()), Verdict::Wait(_));
         let other = BTreeMap::from([(NodeId(3), standby(1, 500))]);
-        assert!(matches!(verdict(other), Verdict::HandOver(NodeId(3))));
+        assert_matches!(verdict(other), Verdict::HandOver(NodeId(3)));
     }
 
     #[test]
@@ -1032,9 +1035,9 @@ mod tests {
         let answers = BTreeMap::from([(NodeId(3), nofailover)]);
         let needed = BTreeSet::from([NodeId(3)]);
         let verdict = |bytes, needed| compare_positions(standby(1, bytes), &answers, needed, false);
-        assert!(matches!(verdict(480, &needed), Verdict::Wait(_)));
-        assert!(matches!(verdict(500, &needed), Verdict::Promote(..)));
+        assert_matches!(verdict(480, &needed), Verdict::Wait(_));
+        assert_matches!(verdict(500, &needed), Verdict::Promote(..));
         let nobody = BTreeSet::new();
-        assert!(matches!(verdict(480, &nobody), Verdict::Promote(..)));
+        assert_matches!(verdict(480, &nobody), Verdict::Promote(..));
     }
 }

@@ -1,5 +1,6 @@
 //! Files and bounds; whole nodes are recorded in the tests of the public API.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 
 use quorate_core::control;
@@ -322,7 +323,7 @@ fn damage_is_named_with_file_and_offset() {
         "{said}"
     );
     let missing = replay_file(&directory.path().join("none"), |_, _, _, _| {});
-    assert!(matches!(missing, Err(RecordingError::Unreadable { .. })));
+    assert_matches!(missing, Err(RecordingError::Unreadable { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Statements and their tables.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use super::SqlDialect::{Generic, MySql, PostgreSql, Sqlite};
@@ -499,16 +500,13 @@ fn long_and_deep_statements_end_within_bounds() {
         });
     analysed.expect("a thread").join().expect("no panic");
     let too_long = " ".repeat(STATEMENT_BYTES_MAX + 1);
-    assert!(matches!(
-        analyse(Generic, &too_long),
-        Err(Unknown::TooLong { .. })
-    ));
+    assert_matches!(analyse(Generic, &too_long), Err(Unknown::TooLong { .. }));
 }
 
 #[test]
 fn casts_count_as_tokens() {
     let casts = format!("select a{} glob a", "::a".repeat(5000));
-    assert!(matches!(analyse(Sqlite, &casts), Err(Unknown::TooComplex)));
+    assert_matches!(analyse(Sqlite, &casts), Err(Unknown::TooComplex));
 }
 
 /// As a keyword, each `interval` would nest the rest, and double the time of the parser.

@@ -1,5 +1,7 @@
 //! Tests of the whole language: valid texts, invalid texts, and random input.
 
+use std::assert_matches;
+
 use quorate_core::seed::{Random, Seed, Stream};
 
 use super::*;
@@ -355,10 +357,7 @@ fn non_utf8_or_oversized_file_is_refused() {
     assert!(message(&noise).ends_with("noise:2: this is not UTF-8 text"));
     assert!(message(&huge).contains("bytes"));
     let gone = path("gone");
-    assert!(matches!(
-        Scenario::read(&gone),
-        Err(ScenarioError::File { .. })
-    ));
+    assert_matches!(Scenario::read(&gone), Err(ScenarioError::File { .. }));
     std::fs::remove_file(noise).unwrap();
     std::fs::remove_file(huge).unwrap();
 }
@@ -768,10 +767,7 @@ fn draws_that_conflict_with_the_text_are_replaced() {
 #[test]
 fn line_of_every_is_not_repeated_after_a_problem() {
     let found = problems("every 1ms from 0s to 20s heal; nonsense");
-    assert!(
-        matches!(&found[..], [it] if it.contains("nonsense")),
-        "{found:#?}"
-    );
+    assert_matches!(&found[..], [it] if it.contains("nonsense"), "{found:#?}");
 }
 
 #[test]

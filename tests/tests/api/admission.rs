@@ -1,6 +1,7 @@
 //! Admission to a cluster of real nodes: added and removed members, and duplicate node ids. On both
 //! runtimes.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -148,7 +149,7 @@ async fn leader_reports_a_member_that_proposes_a_voter_only_command<S: Runtime>(
     let (mut events, [first, second, third]) = three::<S>(&test_cluster).await;
     let removal = second.remove_node(NodeId(3));
     let removal = with_timeout(&S::default(), "a refusal", removal).await;
-    assert!(matches!(removal, Err(Error::NotDecided(_))), "{removal:?}");
+    assert_matches!(removal, Err(Error::NotDecided(_)));
     let reason = event::<S, _>(&mut events, "the report", refused).await;
     assert_eq!(reason, PeerRefusal::NeedsVoter { node: NodeId(2) });
     assert!(first.get_all_metrics().connections_refused > 0);

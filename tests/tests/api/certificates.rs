@@ -1,5 +1,6 @@
 //! Certificates on a running node: reloading, refusing invalid ones, and withdrawing trust.
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -159,7 +160,7 @@ async fn invalid_identity_changes_nothing<S: Runtime>() {
         .certificates(3, CLUSTER)
         .identity();
     let wrong = two.a.reload_identity(&of_another_node);
-    assert!(matches!(wrong, Err(ReloadError::WrongName { .. })));
+    assert_matches!(wrong, Err(ReloadError::WrongName { .. }));
     // A mismatched key or a truncated certificate fails before any reload.
     let (mine, yours) = (
         two.test_cluster.authority.certificates(1, CLUSTER),

@@ -1,6 +1,7 @@
 //! Clusters of real nodes on loopback: they join, elect a leader, replicate, exchange messages, and
 //! survive the loss of a node.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_runtime::runtime::Runtime;
@@ -81,7 +82,7 @@ async fn write<S: Runtime>(
         }
     };
     let outcome = with_timeout(&S::default(), "write", written).await;
-    assert!(matches!(outcome, Ok(Effect::Written { .. })), "{outcome:?}");
+    assert_matches!(outcome, Ok(Effect::Written { .. }));
 }
 
 /// The value of a register, once this node has applied all earlier commits.
@@ -302,7 +303,7 @@ async fn hosts_exchange_messages_and_requests() {
         .send_message(target, address, long)
         .await
         .expect_err("too long");
-    assert!(matches!(refused, Error::TooLarge { .. }), "{refused}");
+    assert_matches!(refused, Error::TooLarge { .. });
     // A host can also send a request to its own node.
     let own = all[1].request(
         target,

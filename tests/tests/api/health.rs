@@ -1,5 +1,6 @@
 //! What a node reports about an unhealthy cluster: `health_check`, and calls that need a quorum.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use quorate_tests::cluster::{TestCluster, leader, with_timeout};
@@ -83,7 +84,7 @@ async fn remove_node_without_quorum_names_the_missing_voters() {
     let node: ClusterNetworkManager = node.build().await.expect("a node");
     node.start().await.expect("it starts");
     let error = node.remove_node(NodeId(3)).await.expect_err("no quorum");
-    assert!(matches!(error, Error::NoDecision { .. }), "{error}");
+    assert_matches!(error, Error::NoDecision { .. });
     let text = error.to_string();
     assert!(
         text.contains("calling again") && text.contains("n2, n3"),

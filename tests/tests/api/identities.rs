@@ -1,5 +1,6 @@
 //! Operators and clients: which operations their certificates permit at a running node.
 
+use std::assert_matches;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
@@ -92,7 +93,7 @@ async fn client_reaches_hosts_and_writes_under_a_role<S: Runtime>() {
         value: b"17".to_vec().into(),
     };
     let written = client.propose(write).await.expect("decided");
-    assert!(matches!(written.outcome, Ok(Effect::Written { .. })));
+    assert_matches!(written.outcome, Ok(Effect::Written { .. }));
     let register = node.read("invoices").await.expect("it runs");
     assert_eq!(&*register.expect("written").value, b"17");
     node.shutdown().await;
@@ -127,7 +128,7 @@ async fn client_cannot_join_vote_or_change_the_cluster<S: Runtime>() {
         .node::<S>(2, 1)
         .identity(identity(&test_cluster, "client-2"));
     let not_built = builder.build().await.err();
-    assert!(matches!(not_built, Some(StartError::NotANode(_))));
+    assert_matches!(not_built, Some(StartError::NotANode(_)));
     node.shutdown().await;
 }
 
@@ -165,7 +166,7 @@ async fn operator_changes_voters_and_the_leader<S: Runtime>() {
     let reason = forbidden(operator.request("bill", TIMEOUT).await);
     assert!(reason.contains("operator-anna does not have the right `send`"));
     let sent = with_timeout(&S::default(), "send", operator.send("bill")).await;
-    assert!(matches!(sent, Err(Error::Disconnected { .. })), "{sent:?}");
+    assert_matches!(sent, Err(Error::Disconnected { .. }));
     operator.status().await.expect("connected again");
     for node in [first, second] {
         node.shutdown().await;
@@ -203,10 +204,10 @@ async fn revoked_client_is_cut_off_without_a_restart<S: Runtime>() {
     let revoke = format!("[identity]\nrevoke = [\"{}\"]\n", serial.serial);
     fs::write(home.join(CONFIG_FILE), revoke).expect("there is room");
     let reason = event::<S, _>(&mut events, "a refusal", refused).await;
-    assert!(matches!(reason, PeerRefusal::Revoked { .. }), "{reason}");
+    assert_matches!(reason, PeerRefusal::Revoked { .. });
     assert!(reason.to_string().contains("client-billing"), "{reason}");
     let again = Client::<S>::connect(&certificates.identity(), node.local_addr()).await;
-    assert!(matches!(again, Err(Error::NotConnected { .. })));
+    assert_matches!(again, Err(Error::NotConnected { .. }));
     let mut attempts = 0;
     let all_say_why = async {
         while attempts < 3 {
@@ -233,7 +234,7 @@ async fn allow_only_and_operators_may_take_effect_without_a_restart<S: Runtime>(
     let keys = "allow_only = [\"n1\", \"operator-anna\"]\noperators_may = [\"read\"]";
     fs::write(home.join(CONFIG_FILE), format!("[identity]\n{keys}\n")).expect("there is room");
     let reason = event::<S, _>(&mut events, "a refusal", refused).await;
-    assert!(matches!(reason, PeerRefusal::NotAllowed { .. }), "{reason}");
+    assert_matches!(reason, PeerRefusal::NotAllowed { .. });
     assert!(reason.to_string().contains("operator-ben"), "{reason}");
     anna.status().await.expect("still allowed");
     let reason = forbidden(anna.backup().await);
@@ -357,10 +358,7 @@ async fn concurrent_client_calls_share_one_dial_and_its_error() {
     drop(accepted.expect("a connection"));
     for call in calls {
         let error = with_timeout(&runtime, "status", call).await.err();
-        assert!(
-            matches!(error, Some(Error::NotConnected { .. })),
-            "{error:?}"
-        );
+        assert_matches!(error, Some(Error::NotConnected { .. }));
     }
     let second = listener.into_std().expect("a listener").accept();
     assert_eq!(
@@ -460,7 +458,7 @@ async fn client_that_waits_for_room_fails_with_its_connection<S: Runtime>() {
     assert_eq!(poll_once(&mut waiting).await, None);
     assert_eq!(proxy.cut(), 1);
     let sent = with_timeout(&S::default(), "the end", waiting).await;
-    assert!(matches!(sent, Err(Error::Unreachable { .. })), "{sent:?}");
+    assert_matches!(sent, Err(Error::Unreachable { .. }));
     assert_eq!(client.send("again").await, Ok(()));
     node.shutdown().await;
 }

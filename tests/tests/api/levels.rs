@@ -1,5 +1,7 @@
 //! The feature level on real disks: raised by hand, and a build that does not know it halts.
 
+use std::assert_matches;
+
 use quorate_tests::cluster::{TestCluster, event, leader};
 use quorate_tokio::control::Refused;
 use quorate_tokio::core::level::RaiseRefused;
@@ -53,7 +55,7 @@ async fn raised_feature_level_halts_an_older_build() {
     })
     .await;
     assert!(reason.starts_with("level 2 is in force"), "{reason}");
-    assert!(matches!(started, Ok(()) | Err(StartError::Halted { .. })));
-    assert!(matches!(node.status().await, Err(Error::Halted { .. })));
+    assert_matches!(started, Ok(()) | Err(StartError::Halted { .. }));
+    assert_matches!(node.status().await, Err(Error::Halted { .. }));
     node.shutdown().await;
 }

@@ -1,5 +1,6 @@
 //! Peers with a valid certificate that try to make a node keep memory, wait or work for them.
 
+use std::assert_matches;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::task::{Context, Waker};
@@ -227,7 +228,7 @@ async fn messages_to_a_member_that_never_confirms_them_time_out() {
     let short = node.send_messages(NodeId(7), None, &["short"], MessagePriority::Low);
     let (long, short) = with_timeout(&runtime, "the end", zip(long, short)).await;
     for sent in [long, short] {
-        assert!(matches!(sent, Err(Error::Timeout { .. })), "{sent:?}");
+        assert_matches!(sent, Err(Error::Timeout { .. }));
     }
     node.shutdown().await;
     liar.await.expect("no panic").expect_err("the node stopped");

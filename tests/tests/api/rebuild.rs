@@ -1,5 +1,6 @@
 //! A voter whose log is damaged or lost is rebuilt from its peers, on real disks and connections.
 
+use std::assert_matches;
 use std::fs;
 
 use quorate_tests::cluster::{TestCluster, leader, members, wait_for_status, with_timeout};
@@ -85,10 +86,7 @@ async fn voter_with_a_damaged_log_refuses_to_start_and_votes_again_once_rebuilt(
     drop(three);
 
     let whole = builder(&test_cluster, 3).rebuild().await;
-    assert!(
-        matches!(whole, Err(StartError::Disk(DiskError::Whole { .. }))),
-        "{whole:?}"
-    );
+    assert_matches!(whole, Err(StartError::Disk(DiskError::Whole { .. })));
     let data = test_cluster.home(3).join("data");
     let segment = segments(&data).into_iter().next().expect("a segment");
     let mut bytes = fs::read(&segment).expect("it is there");
@@ -96,10 +94,7 @@ async fn voter_with_a_damaged_log_refuses_to_start_and_votes_again_once_rebuilt(
     fs::write(&segment, &bytes).expect("there is room");
     let manager: ClusterNetworkManager = builder(&test_cluster, 3).build().await.expect("a node");
     let refused = manager.start().await.expect_err("it is damaged");
-    assert!(
-        matches!(refused, StartError::Disk(DiskError::Corrupt { .. })),
-        "{refused}"
-    );
+    assert_matches!(refused, StartError::Disk(DiskError::Corrupt { .. }));
 
     builder(&test_cluster, 3).rebuild().await.expect("given up");
     drop(manager);

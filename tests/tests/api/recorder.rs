@@ -1,5 +1,6 @@
 //! The flight recorder, through the public API: real nodes write recordings, which are replayed.
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use quorate_runtime::core::recording::{End, Tail};
@@ -267,7 +268,7 @@ async fn invalid_recorder_limits_are_rejected_before_the_start() {
     };
     let builder = test_cluster.node::<TokioRuntime>(1, 1).record(recording);
     let error = builder.build().await.expect_err("refused");
-    assert!(matches!(error, StartError::Config(_)), "{error}");
+    assert_matches!(error, StartError::Config(_));
     let text = error.to_string();
     for key in ["recorder.bytes_max", "recorder.recordings_max"] {
         assert!(text.contains(key), "{key} not in {text}");

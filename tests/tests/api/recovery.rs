@@ -1,6 +1,7 @@
 //! A cluster recovers from the permanent loss of a majority of its voters, from one survivor or
 //! from a backup. Nodes from before the recovery are refused until they are rebuilt.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 
@@ -113,11 +114,9 @@ async fn cluster_recovers_from_the_most_advanced_survivor<S: Runtime>() {
     two.shutdown().await;
     let old_epoch = write(&three, b"late").await;
     let builder = || cluster.node::<S>(3, 3);
-    assert!(
-        matches!(
-            builder().examine().await,
-            Err(StartError::Disk(DiskError::InUse { .. }))
-        ),
+    assert_matches!(
+        builder().examine().await,
+        Err(StartError::Disk(DiskError::InUse { .. })),
         "it runs"
     );
     for node in [one, three] {

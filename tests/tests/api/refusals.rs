@@ -1,5 +1,6 @@
 //! Refused peers and malformed input: the node refuses with a reason, and keeps running.
 
+use std::assert_matches;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -274,7 +275,7 @@ async fn untrusted_clients_are_refused_with_a_reason() {
 
     let nobody = ours.certificates_for(&["db.example.com".into()]);
     let refused = protected_node.refusal_of(try_to_join(Some(nobody))).await;
-    assert!(matches!(refused, PeerRefusal::NoName(_)), "{refused}");
+    assert_matches!(refused, PeerRefusal::NoName(_));
 
     let twin = ours.certificates(1, CLUSTER);
     let refused = protected_node.refusal_of(try_to_join(Some(twin))).await;
@@ -296,10 +297,7 @@ async fn hello_must_match_the_certificate() {
     let refused = protected_node
         .refusal_of(send_raw(certificates.clone(), hello_of(7, "elsewhere")))
         .await;
-    assert!(
-        matches!(refused, PeerRefusal::WrongCluster { .. }),
-        "{refused}"
-    );
+    assert_matches!(refused, PeerRefusal::WrongCluster { .. });
     assert_eq!(
         protected_node
             .refusal_of(send_raw(certificates, Vec::new()))
@@ -329,7 +327,7 @@ async fn malformed_frames_end_only_their_connection() {
         socket.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
         socket.read_to_end(&mut Vec::new()).map(drop)
     });
-    assert!(matches!(plain.await, PeerRefusal::Tls(_)));
+    assert_matches!(plain.await, PeerRefusal::Tls(_));
 
     // Pseudo-random bytes instead of a hello, and behind one.
     let mut word = 0x9E37_79B9_7F4A_7C15_u64;

@@ -2,6 +2,7 @@
 //! restarts and on nodes that join later. A repeated request takes effect once and gets the same
 //! reply. A failing state machine halts without its node.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::marker::PhantomData;
@@ -312,9 +313,8 @@ async fn replaced_holder_of_a_role_changes_nothing() {
     let replaced = catalog.clone().under(primary, Epoch(held.0 - 1));
     let error = apply(&replaced, create("b")).await.expect_err("fenced");
     assert!(!error.may_have_happened());
-    assert!(
-        matches!(error, Error::NotDecided(Refused::StaleEpoch { current, .. }) if current == held)
-    );
+    assert_matches!(error, Error::NotDecided(Refused::StaleEpoch { current, .. })
+        if current == held);
     assert_eq!(latest(&catalog).await.tables.len(), 1);
 
     // Commands that wait together keep their own guards.
@@ -354,20 +354,20 @@ async fn wrong_types_and_names_are_refused_at_once() {
     let builder = test_cluster.node::<TokioRuntime>(1, 1);
     let manager = builder.build().await.expect("a node");
     let early = manager.replicated::<Catalog>("catalog").await;
-    assert!(matches!(early, Err(Error::NotStarted)));
+    assert_matches!(early, Err(Error::NotStarted));
     manager.start().await.expect("it starts");
     let named = manager.replicated::<Catalog>("No Name").await;
-    assert!(matches!(named, Err(Error::Name(_))));
+    assert_matches!(named, Err(Error::Name(_)));
     let unreadable = manager.replicated::<Unreadable>("flat").await;
-    assert!(matches!(unreadable, Err(Error::NotEncodable { .. })));
+    assert_matches!(unreadable, Err(Error::NotEncodable { .. }));
     let catalog = manager
         .replicated::<Catalog>("catalog")
         .await
         .expect("it runs");
     let other = manager.replicated::<Counter>("catalog").await;
-    assert!(matches!(other, Err(Error::OtherType { .. })));
+    assert_matches!(other, Err(Error::OtherType { .. }));
     let long = apply(&catalog, create("x".repeat(1 << 20))).await;
-    assert!(matches!(long, Err(Error::CommandTooLarge { .. })));
+    assert_matches!(long, Err(Error::CommandTooLarge { .. }));
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -417,7 +417,7 @@ async fn host_can_forbid_questions_to_one_state() {
         remote.ask(true).await
     };
     assert_eq!(ask("public").await, Ok(true));
-    assert!(matches!(ask("secret").await, Err(Error::Forbidden { .. })));
+    assert_matches!(ask("secret").await, Err(Error::Forbidden { .. }));
 }
 
 /// On one thread, all calls are queued before the first request leaves, so they share it.
@@ -438,7 +438,7 @@ async fn undecodable_command_or_question_of_a_client_fails_without_those_sent_wi
     // The byte 7 is no `bool`.
     let calls = async { tokio::join!(remote.apply(1), remote.apply(7), remote.apply(0)) };
     let (first, second, third) = with_timeout(&TokioRuntime::default(), "apply", calls).await;
-    assert!(matches!(second, Err(Error::OtherType { .. })), "{second:?}");
+    assert_matches!(second, Err(Error::OtherType { .. }));
     assert!(first.is_ok() && third.is_ok(), "{first:?}, {third:?}");
     assert_eq!(tally.read(|it| it.0).await, Ok(2));
 
@@ -446,7 +446,7 @@ async fn undecodable_command_or_question_of_a_client_fails_without_those_sent_wi
     let ask = |question: u8| remote.ask::<u8, bool>(question);
     let calls = async { tokio::join!(ask(1), ask(7), ask(0)) };
     let (first, second, third) = with_timeout(&TokioRuntime::default(), "ask", calls).await;
-    assert!(matches!(second, Err(Error::OtherType { .. })), "{second:?}");
+    assert_matches!(second, Err(Error::OtherType { .. }));
     assert_eq!((first, third), (Ok(false), Ok(true)));
 }
 
@@ -475,15 +475,12 @@ async fn deeply_nested_command_or_question_is_an_error_and_no_stack_overflow() {
     assert_eq!(remote.apply(nested(10)).await, Ok(1));
     assert_eq!(remote.ask(nested(10)).await, Ok(()));
     let applied = remote.apply(nested(100_000)).await;
-    assert!(
-        matches!(applied, Err(Error::OtherType { .. })),
-        "{applied:?}"
-    );
+    assert_matches!(applied, Err(Error::OtherType { .. }));
     let asked = remote.ask::<_, ()>(nested(100_000)).await;
-    assert!(matches!(asked, Err(Error::OtherType { .. })), "{asked:?}");
+    assert_matches!(asked, Err(Error::OtherType { .. }));
     let list = (0..200).fold(List(None), |list, _| List(Some(list.into())));
     let own = tally.apply((0, list)).await;
-    assert!(matches!(own, Err(Error::NotEncodable { .. })), "{own:?}");
+    assert_matches!(own, Err(Error::NotEncodable { .. }));
     assert_eq!(tally.apply(Nested::default()).await, Ok(2));
 
     // A member can put any bytes into the log.
@@ -497,7 +494,7 @@ async fn deeply_nested_command_or_question_is_an_error_and_no_stack_overflow() {
     let proposed = manager.propose(raw).await.expect("a quorum decides");
     proposed.outcome.expect("the log does not decode it");
     let read = tally.read(|it| it.0).await;
-    assert!(matches!(read, Err(Error::StateHalted { .. })), "{read:?}");
+    assert_matches!(read, Err(Error::StateHalted { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -520,7 +517,7 @@ async fn client_command_that_the_host_cannot_read_halts_no_state_and_keeps_no_lo
     let client = connect(&names[0]).await;
     let counter = client.replicated::<Counter>("catalog").expect("a name");
     let other = with_timeout(&TokioRuntime::default(), "apply", counter.apply(7)).await;
-    assert!(matches!(other, Err(Error::OtherType { .. })), "{other:?}");
+    assert_matches!(other, Err(Error::OtherType { .. }));
 
     let unused = Command::Machine(MachineCommand {
         machine: MachineName::new("unused").expect("a name"),
@@ -528,7 +525,7 @@ async fn client_command_that_the_host_cannot_read_halts_no_state_and_keeps_no_lo
         operation: MachineOperation::Apply(Vec::new().into()),
     });
     let refused = client.propose(unused).await;
-    assert!(matches!(refused, Err(Error::Forbidden { .. })));
+    assert_matches!(refused, Err(Error::Forbidden { .. }));
     assert_eq!(apply(&catalog, create("a")).await, Ok(Ok(1)));
     let operator = connect(&names[1]).await;
     let backup = with_timeout(&TokioRuntime::default(), "backup", operator.backup()).await;
@@ -546,10 +543,7 @@ async fn client_command_for_an_unopened_state_is_reported_as_not_applied() {
     let unused = client.expect("connected").replicated::<Counter>("unused");
     let unused = unused.expect("a name");
     let applied = with_timeout(&TokioRuntime::default(), "apply", unused.apply(7)).await;
-    assert!(
-        matches!(applied, Err(Error::NotServed { .. })),
-        "{applied:?}"
-    );
+    assert_matches!(applied, Err(Error::NotServed { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -565,10 +559,7 @@ async fn client_of_a_node_without_the_state_finds_the_leader_once_that_node_know
     let catalog = client.expect("connected").replicated::<Catalog>("catalog");
     let catalog = catalog.expect("a name");
     let applied = with_timeout(&runtime, "apply", catalog.apply(create("a"))).await;
-    assert!(
-        matches!(applied, Err(Error::NotServed { .. })),
-        "{applied:?}"
-    );
+    assert_matches!(applied, Err(Error::NotServed { .. }));
 
     let joined = two.join_cluster(Vec::from_iter(one.local_addr())).await;
     joined.expect("n1 answers");
@@ -808,7 +799,7 @@ async fn linearizable_read_does_not_wait_for_another_reader() {
         reader.read_local(|_| runtime.block_on(second))
     });
     let both = both.await.expect("no panic");
-    assert!(matches!(both, Ok(Ok(()))), "{both:?}");
+    assert_matches!(both, Ok(Ok(())));
 }
 
 /// A counter that reports a large size. The first snapshot of it blocks halfway until its node has
@@ -1620,8 +1611,9 @@ async fn question_that_panics_fails_alone() {
     state.answer(|_, at: usize| [7_u8][at]);
     let remote = remote::<_, Counter>(&test_cluster, &node).await;
     let answers = all_of([0, 9].into_iter().map(|at| remote.ask::<usize, u8>(at))).await;
-    assert!(
-        matches!(answers[..], [Ok(7), Err(Error::Panicked { .. })]),
+    assert_matches!(
+        answers[..],
+        [Ok(7), Err(Error::Panicked { .. })],
         "{answers:?}"
     );
 }
@@ -1788,7 +1780,7 @@ async fn client_leaves_a_silent_leader(cluster: &TestCluster, former: Option<Pro
     proxy.stall_after(0);
     let short = state.within(Duration::from_millis(1900));
     let both = tokio::join!(short.ask::<(), u64>(()), short.apply(1));
-    assert!(matches!(both, (Ok(2 | 3), Ok(3))), "{both:?}");
+    assert_matches!(both, (Ok(2 | 3), Ok(3)));
 }
 
 #[tokio::test]
@@ -1830,8 +1822,8 @@ async fn panic_while_decoding_refuses_the_request() {
     state.answer(|_, _: Small| ());
     let remote = remote::<_, Tally<u8>>(&cluster, &node).await;
     let (applied, asked) = (remote.apply(7).await, remote.ask::<u8, ()>(7).await);
-    assert!(matches!(applied, Err(Error::OtherType { .. })));
-    assert!(matches!(asked, Err(Error::Panicked { .. })));
+    assert_matches!(applied, Err(Error::OtherType { .. }));
+    assert_matches!(asked, Err(Error::Panicked { .. }));
 }
 
 #[test]
@@ -1864,7 +1856,7 @@ fn command_in_the_backlog_fails_when_the_runtime_ends() {
         ending.shutdown_background();
         let second = with_timeout(&TokioRuntime::default(), "an error", second).await;
         // The node halts if the runtime drops the WAL writer before the driver.
-        assert!(matches!(second, Err(Error::Stopped | Error::Halted { .. })));
+        assert_matches!(second, Err(Error::Stopped | Error::Halted { .. }));
     });
 }
 
@@ -1959,7 +1951,7 @@ async fn restarted_node_does_not_leave_with_the_only_copy_of_a_state() {
         let node = builder.build().await.expect("a node");
         node.start().await.expect("it starts");
         let left = node.leave().await;
-        assert!(matches!(left, Err(Error::StateMissing { .. })), "{left:?}");
+        assert_matches!(left, Err(Error::StateMissing { .. }));
     }
 }
 
@@ -2051,8 +2043,9 @@ async fn question_whose_answer_cannot_be_encoded_fails_alone() {
     state.answer(|_, back: u64| UNIX_EPOCH - Duration::from_secs(back));
     let remote = remote::<_, Counter>(&test_cluster, &node).await;
     let answers = all_of((0..2).map(|it| remote.ask::<u64, SystemTime>(it))).await;
-    assert!(
-        matches!(answers[..], [Ok(_), Err(Error::OtherType { .. })]),
+    assert_matches!(
+        answers[..],
+        [Ok(_), Err(Error::OtherType { .. })],
         "{answers:?}"
     );
 }
@@ -2070,8 +2063,9 @@ async fn question_whose_answer_is_too_long_fails_alone() {
     let remote = remote::<_, Counter>(&test_cluster, &node).await;
     let ask = |len| remote.ask::<usize, String>(len);
     let answers = all_of([1, 100_000, 2].into_iter().map(ask)).await;
-    assert!(
-        matches!(answers[..], [Ok(_), Err(Error::Unanswered { .. }), Ok(_)]),
+    assert_matches!(
+        answers[..],
+        [Ok(_), Err(Error::Unanswered { .. }), Ok(_)],
         "{answers:?}"
     );
 }
@@ -2088,7 +2082,7 @@ async fn node_without_a_quorum_begins_no_backup() {
     two.shutdown().await;
     let begin = quorate_runtime::core::node::Command::Backup { offset: 0 };
     let begun = operator(&cluster, &one).await.ask(begin).await;
-    assert!(matches!(begun, Err(Error::Refused(_))), "{begun:?}");
+    assert_matches!(begun, Err(Error::Refused(_)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -2481,7 +2475,7 @@ async fn node_that_has_left_refuses_commands_and_reads_until_it_joins_again() {
     let routed = with_timeout(&runtime, "the request", two.request_to(&request, "?")).await;
     assert!(routed.is_err_and(|it| !it.may_have_happened()));
     let problems = two.health_check().await.problems;
-    assert!(matches!(&problems[..], [it] if it.contains("has left")));
+    assert_matches!(&problems[..], [it] if it.contains("has left"));
 
     two.join_cluster(seeds).await.expect("it joins");
     assert_eq!(
@@ -2614,10 +2608,7 @@ async fn panic_while_a_state_on_disk_is_opened_is_not_blamed_on_the_node() {
         commits: async_channel::unbounded().0,
     };
     let error = node.replicated_on_disk("gated", state).await.err();
-    assert!(
-        matches!(error, Some(Error::StateHalted { .. })),
-        "{error:?}"
-    );
+    assert_matches!(error, Some(Error::StateHalted { .. }));
     node.shutdown().await;
 }
 
@@ -2690,7 +2681,7 @@ async fn leave_with_a_state_on_disk_fails_soon_without_a_quorum() {
     let dies = |event| matches!(event, ClusterEvent::Died { .. }).then_some(());
     quorate_tests::cluster::event::<TokioRuntime, _>(&mut events, "its death", dies).await;
     let left = with_timeout(&TokioRuntime::default(), "the leave", all[1].leave()).await;
-    assert!(matches!(left, Err(Error::StateMissing { .. })), "{left:?}");
+    assert_matches!(left, Err(Error::StateMissing { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -2701,7 +2692,7 @@ async fn client_learns_why_a_state_has_halted_on_all_nodes() {
     let _catalog = node.replicated::<Catalog>("c").await.expect("it runs");
     let remote = remote::<_, Catalog>(&cluster, &node).await;
     let error = remote.apply(Ddl::Fail).await.expect_err("it panics");
-    assert!(matches!(error, Error::StateHalted { .. }), "{error:?}");
+    assert_matches!(error, Error::StateHalted { .. });
     assert!(error.may_have_happened());
 }
 

@@ -1,5 +1,6 @@
 //! Nodes are drained and restarted one after the other, on both runtimes.
 
+use std::assert_matches;
 use std::env;
 use std::fs;
 use std::io;
@@ -164,7 +165,7 @@ async fn rolling_restart_restarts_each_node_once_and_the_leader_last<S: Runtime>
     assert_eq!(end::<S>(&mut events, plan).await, RestartEnd::Cancelled);
     assert_eq!(finished(), Some(1), "only one ended well");
     let again = observer.cancel_restart(plan).await;
-    assert!(matches!(again, Err(Error::NotDecided(_))), "{again:?}");
+    assert_matches!(again, Err(Error::NotDecided(_)));
 }
 
 async fn drained_leader_has_handed_over_and_answered_its_requests<S: Runtime>() {
@@ -246,10 +247,7 @@ async fn drain_without_a_quorum_ends_at_its_timeout<S: Runtime>() {
     alone.start().await.expect("it starts");
     let drained = alone.drain(Duration::from_millis(50));
     let drained = with_timeout(&S::default(), "the drain", drained).await;
-    assert!(
-        matches!(drained, Err(Error::NoDecision { .. })),
-        "{drained:?}"
-    );
+    assert_matches!(drained, Err(Error::NoDecision { .. }));
     alone.shutdown().await;
 }
 
@@ -659,7 +657,7 @@ async fn drain_fails_when_it_is_ended_before_the_handover() {
     wait_for_status(&node, |_| node.is_draining().then_some(())).await;
     node.end_drain().await.expect("a quorum");
     let drained = with_timeout(&TokioRuntime::default(), "the drain", drained).await;
-    assert!(matches!(drained, Ok(Err(Error::NotDrained { .. }))));
+    assert_matches!(drained, Ok(Err(Error::NotDrained { .. })));
 }
 
 #[tokio::test]

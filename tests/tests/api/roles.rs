@@ -1,6 +1,7 @@
 //! Roles as their users hold them: created at run time, acquired, lost, moved and released, on both
 //! runtimes.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, zip};
@@ -114,7 +115,7 @@ async fn role_is_held_by_one_node_and_moves_with_a_higher_epoch<S: Runtime>() {
         value: b"late".to_vec().into(),
     };
     let written = all[old].propose(write).await.expect("a quorum decides");
-    assert!(matches!(written.outcome, Err(Refused::StaleEpoch { .. })));
+    assert_matches!(written.outcome, Err(Refused::StaleEpoch { .. }));
 
     next.release().await.expect("it holds the role");
     all[holder(&all).await].shutdown().await;
@@ -154,10 +155,7 @@ async fn exclusive_role_is_moved_only_by_the_guard_of_its_holder<S: Runtime>() {
     for manager in &all {
         holder(std::slice::from_ref(manager)).await;
         let switched = manager.role(ROLE).switch_over(new.me().node).await;
-        assert!(
-            matches!(switched, Err(Error::Exclusive { .. })),
-            "{switched:?}"
-        );
+        assert_matches!(switched, Err(Error::Exclusive { .. }));
     }
     let epoch = held.hand_over(new.me().node).await;
     assert_eq!(Ok(acquired(new).await.epoch()), epoch);
@@ -444,7 +442,7 @@ async fn malformed_role_name_is_an_error<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let manager = TestCluster::new(directory.path()).started::<S>(1, 1).await;
     let acquired = manager.role("Not a name").acquired().await;
-    assert!(matches!(acquired, Err(Error::Name(_))), "{acquired:?}");
+    assert_matches!(acquired, Err(Error::Name(_)));
 }
 
 async fn switch_over_refuses_an_unknown_role<S: Runtime>() {
@@ -486,7 +484,7 @@ async fn restarted_node_does_not_move_a_role_that_became_exclusive<S: Runtime>()
     let late = started::<S>(&cluster, node.0).await;
     let (role, seeds) = (late.role(ROLE), Vec::from_iter(all[old].local_addr()));
     let (moved, _) = zip(role.switch_over(node), late.join_cluster(seeds)).await;
-    assert!(matches!(moved, Err(Error::Exclusive { .. })), "{moved:?}");
+    assert_matches!(moved, Err(Error::Exclusive { .. }));
 }
 
 async fn holder_without_a_majority_is_warned_before_its_deadline<S: Runtime>() {

@@ -1,5 +1,6 @@
 //! Requests reach the right node: through the public API, on both runtimes.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -172,10 +173,7 @@ async fn queries_follow_their_tables<S: Runtime>() {
     let (holder, _) = held(&all[0]).await;
     assert!((0..30).any(|_| all[0].route(&read) == Ok(holder)));
     let none = all[0].pick(&Request::to_role(RoleName::new("nobody").expect("a name")));
-    assert!(
-        matches!(none, Err(Error::NoTarget(NoTarget::NoHolder { .. }))),
-        "{none:?}"
-    );
+    assert_matches!(none, Err(Error::NoTarget(NoTarget::NoHolder { .. })));
     assert_eq!(all[0].get_all_metrics().routing.routing_failures, 1);
 }
 

@@ -1,6 +1,7 @@
 //! Sessions on real nodes: whichever node dies, another resumes from the last saved state, and no
 //! request is applied twice.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, yield_now, zip};
@@ -199,7 +200,7 @@ async fn leave_during_a_pause_does_not_drain<S: Runtime>() {
     paused.expect("a quorum decides");
     let mut events = follower.subscribe_to_events();
     let left = with_timeout(&S::default(), "leave", follower.leave()).await;
-    assert!(matches!(left, Err(Error::Refused(_))), "{left:?}");
+    assert_matches!(left, Err(Error::Refused(_)));
     for manager in &all {
         manager.shutdown().await;
     }

@@ -1,5 +1,6 @@
 //! Starting, stopping, and starting again: every failure has a type and says what to do.
 
+use std::assert_matches;
 use std::fs;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -124,10 +125,8 @@ async fn torn_log_is_truncated_and_a_damaged_one_refused() {
     bytes[100] ^= 0xFF;
     fs::write(&log, &bytes).expect("there is room");
     let error = single_node(&test_cluster).await.expect_err("it is damaged");
-    assert!(
-        matches!(&error, StartError::Disk(DiskError::Corrupt { file, corrupt })
-        if *file == data && corrupt.segment == Lsn(1))
-    );
+    assert_matches!(&error, StartError::Disk(DiskError::Corrupt { file, corrupt })
+        if *file == data && corrupt.segment == Lsn(1));
     let (text, name) = (error.to_string(), Segment::name(Lsn(1)));
     assert!(text.contains(&name) && text.contains("damaged"), "{text}");
     assert_eq!(
@@ -167,10 +166,7 @@ async fn log_of_another_node_or_cluster_is_refused_and_left_unchanged() {
             builder(node, cluster).rebuild().await,
         ] {
             let error = refused.expect_err("the log is not its own");
-            assert!(
-                matches!(error, StartError::Disk(DiskError::WrongOwner { .. })),
-                "{error}"
-            );
+            assert_matches!(error, StartError::Disk(DiskError::WrongOwner { .. }));
             let names = format!("n1.{CLUSTER}.quorate, but this node is n{node}.{cluster}.quorate");
             assert!(error.to_string().contains(&names), "{error}");
         }
@@ -197,10 +193,7 @@ async fn log_is_locked_by_one_process() {
     let error = single_node(&test_cluster)
         .await
         .expect_err("the log is taken");
-    assert!(
-        matches!(error, StartError::Disk(DiskError::InUse { .. })),
-        "{error}"
-    );
+    assert_matches!(error, StartError::Disk(DiskError::InUse { .. }));
     node.shutdown().await;
     single_node(&test_cluster)
         .await
@@ -225,10 +218,7 @@ async fn busy_port_is_reported_and_start_can_be_repeated() {
     assert!(error.to_string().contains(&address.to_string()), "{error}");
     drop(taken);
     node.start().await.expect("the port is free now");
-    assert!(matches!(
-        node.start().await,
-        Err(StartError::AlreadyStarted)
-    ));
+    assert_matches!(node.start().await, Err(StartError::AlreadyStarted));
     node.shutdown().await;
 }
 
@@ -285,10 +275,10 @@ fn node_does_not_run_when_it_is_stopped_while_it_starts() {
         assert!(poll_once(start.as_mut()).await.is_none());
         drop(resume);
         node.shutdown().await;
-        assert!(matches!(start.await, Err(StartError::Stopped)));
+        assert_matches!(start.await, Err(StartError::Stopped));
         let event = poll_once(node.subscribe_to_events().next()).await;
         let message = poll_once(node.messages().next()).await;
-        assert!(matches!((event, message), (Some(None), Some(None))));
+        assert_matches!((event, message), (Some(None), Some(None)));
         assert_eq!(node.status().await, Err(Error::Stopped));
         let sent = node.try_send_message(NodeId(1), "?", MessagePriority::Normal);
         assert_eq!(sent, Err(Error::Stopped));
@@ -335,10 +325,7 @@ async fn home_directory_holds_identity_configuration_and_data() {
     };
 
     let error = build(home.clone()).await.expect_err("nothing is there");
-    assert!(matches!(
-        error,
-        StartError::Identity(IdentityError::Missing { .. })
-    ));
+    assert_matches!(error, StartError::Identity(IdentityError::Missing { .. }));
     let text = error.to_string();
     for part in [
         "ca.pem",
@@ -360,10 +347,10 @@ async fn home_directory_holds_identity_configuration_and_data() {
     )
     .expect("room");
     let error = build(home.clone()).await.expect_err("an unknown key");
-    assert!(matches!(
+    assert_matches!(
         error,
         StartError::ConfigFile(ConfigFileError::Malformed { .. })
-    ));
+    );
     assert!(error.to_string().contains("quorate.toml"), "{error}");
 
     fs::write(home.join("quorate.toml"), "voters = [5]\nzone = \"a\"\n").expect("room");
@@ -403,7 +390,7 @@ async fn every_problem_of_a_configuration_is_reported_at_once() {
         Ok(node) => node.start().await.expect_err("everything is wrong"),
         Err(error) => error,
     };
-    assert!(matches!(error, StartError::Config(_)), "{error}");
+    assert_matches!(error, StartError::Config(_));
     let text = error.to_string();
     for key in [
         "voters",
@@ -438,7 +425,7 @@ async fn unspecified_address_is_not_announced() {
             assert_eq!(members[0].address.port(), port);
         }
         // This host has no route to anywhere.
-        Err(error) => assert!(matches!(error, StartError::NoAddress { .. }), "{error}"),
+        Err(error) => assert_matches!(error, StartError::NoAddress { .. }),
     }
 }
 
@@ -463,28 +450,19 @@ fn mismatched_certificate_and_key_are_refused() {
         &certificates.certificate,
         &certificates.key,
     );
-    assert!(
-        matches!(foreign, Err(IdentityError::Unusable { .. })),
-        "{foreign:?}"
-    );
+    assert_matches!(foreign, Err(IdentityError::Unusable { .. }));
     let stolen = parse(
         &certificates.ca,
         &certificates.certificate,
         &ours.certificates(2, CLUSTER).key,
     );
-    assert!(
-        matches!(stolen, Err(IdentityError::Unusable { .. })),
-        "{stolen:?}"
-    );
+    assert_matches!(stolen, Err(IdentityError::Unusable { .. }));
     let swapped = parse(
         &certificates.ca,
         &certificates.key,
         &certificates.certificate,
     );
-    assert!(
-        matches!(swapped, Err(IdentityError::Pem { .. })),
-        "{swapped:?}"
-    );
+    assert_matches!(swapped, Err(IdentityError::Pem { .. }));
     for names in [
         vec!["db.example.com".to_owned()],
         vec!["n1.a.quorate".to_owned(), "n2.a.quorate".to_owned()],
@@ -496,8 +474,9 @@ fn mismatched_certificate_and_key_are_refused() {
             &certificates.certificate,
             &certificates.key,
         );
-        assert!(
-            matches!(error, Err(IdentityError::Name { .. })),
+        assert_matches!(
+            error,
+            Err(IdentityError::Name { .. }),
             "{names:?}: {error:?}"
         );
     }
@@ -529,10 +508,7 @@ async fn files_belong_to_their_owner_alone() {
     let key = home.join("node.key");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("it is ours");
     let error = Identity::load(&home).expect_err("others can read the key");
-    assert!(
-        matches!(error, IdentityError::Exposed { mode: 0o644, .. }),
-        "{error}"
-    );
+    assert_matches!(error, IdentityError::Exposed { mode: 0o644, .. });
     assert!(error.to_string().contains("chmod 600"), "{error}");
     let allowed = "[identity]\nallow_exposed_key = true\n";
     fs::write(home.join("quorate.toml"), allowed).expect("there is room");
@@ -663,7 +639,7 @@ async fn failed_disk_halts_the_node_for_good() {
     })
     .await;
     disk.is_broken.store(false, Ordering::SeqCst);
-    assert!(matches!(node.status().await, Err(Error::Halted { .. })));
+    assert_matches!(node.status().await, Err(Error::Halted { .. }));
     node.shutdown().await;
 }
 
@@ -680,7 +656,7 @@ async fn recording_is_complete_when_the_halt_is_reported() {
     let (began, mut events) = (Instant::now(), node.subscribe_to_events());
     disk.is_broken.store(true, Ordering::SeqCst);
     let proposed = node.propose(Command::Barrier).await;
-    assert!(matches!(proposed, Err(Error::Halted { .. })));
+    assert_matches!(proposed, Err(Error::Halted { .. }));
     let is_halt = |it| matches!(it, ClusterEvent::Halted { .. }).then_some(());
     event::<TokioRuntime, _>(&mut events, "the halt", is_halt).await;
     // On a slow disk, the node stops waiting for the recorder after this time.
@@ -703,7 +679,7 @@ async fn disk_failure_during_start_fails_the_start() {
         .start()
         .await
         .expect_err("the boot record is not durable");
-    assert!(matches!(error, StartError::Halted { .. }), "{error}");
+    assert_matches!(error, StartError::Halted { .. });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -896,7 +872,7 @@ async fn messages_end_with_a_node_that_never_started() {
     let directory = tempfile::tempdir().expect("a directory");
     let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
     let messages = builder.build().await.expect("a node").messages();
-    assert!(matches!(poll_once(messages.next()).await, Some(None)));
+    assert_matches!(poll_once(messages.next()).await, Some(None));
 }
 
 #[tokio::test]
@@ -922,7 +898,7 @@ async fn transaction_during_the_start_finds_its_own_node() {
     let Ok(TransactionOutcome::Aborted { why }) = outcome else {
         panic!("it has no participant: {outcome:?}");
     };
-    assert!(matches!(why, Abort::Refused { .. }), "{why}");
+    assert_matches!(why, Abort::Refused { .. });
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Gossiped node state, quorum status, metrics, and slow watchers.
 
+use std::assert_matches;
+
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
     ClusterEvent, ClusterNetworkManager, Error, PartitionStatus, Refusal, Shortfall, StateChange,
@@ -81,14 +83,11 @@ async fn state_is_shared<S: Runtime>(runtime: S) {
     let change = with_timeout(&runtime, "the deletion is seen", watch.next())
         .await
         .expect("it runs");
-    assert!(
-        matches!(change, Ok(StateChange::Changed { value: None, .. })),
-        "{change:?}"
-    );
+    assert_matches!(change, Ok(StateChange::Changed { value: None, .. }));
 
     let refused = one.set_state("quorate/mine", "x").await;
     let reserved = Refusal::State(StateRefused::Reserved);
-    assert!(matches!(refused, Err(Error::Refused(refusal)) if refusal == reserved));
+    assert_matches!(refused, Err(Error::Refused(refusal)) if refusal == reserved);
 
     wait_for_status(&two, |status| status.has_quorum.then_some(())).await;
     let quorum = two.quorum().await.expect("it runs");

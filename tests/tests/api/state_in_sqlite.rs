@@ -5,6 +5,7 @@
 #[path = "../../../examples/src/sqlite.rs"]
 mod sqlite;
 
+use std::assert_matches;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -364,11 +365,8 @@ async fn large_database_reaches_late_and_new_nodes_during_writes() {
         let operator = operator.expect("connected");
         let backup = with_timeout(&TokioRuntime::default(), "backup", operator.backup()).await;
         let too_large = backup.expect_err("it is too large");
-        assert!(
-            matches!(&too_large, Error::TooLargeForBackup { name, bytes }
-                if name.as_str() == "sqlite" && *bytes > FILES as u64 * 1_000_000),
-            "{too_large}"
-        );
+        assert_matches!(&too_large, Error::TooLargeForBackup { name, bytes }
+                if name.as_str() == "sqlite" && *bytes > FILES as u64 * 1_000_000);
     }
     // The leader keeps the entries since its second-to-last snapshot, so wait for two more.
     let taken = |manager: &ClusterNetworkManager| {

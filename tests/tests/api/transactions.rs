@@ -1,6 +1,7 @@
 //! Transactions over real nodes whose hosts are banks: each transfer is atomic, whichever node
 //! dies.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -296,7 +297,7 @@ async fn lone_participant_that_panics_and_cannot_abort_still_refuses<S: Runtime>
     };
     let manager = alone::<S>(&test_cluster, host).await;
     let broken = transact(&manager, &[(1, "mallory 1")]).await;
-    assert!(matches!(broken, TransactionOutcome::Aborted { .. }));
+    assert_matches!(broken, TransactionOutcome::Aborted { .. });
     assert_eq!(bank.open_transactions(), 1);
     failures.store(0, Ordering::Relaxed);
     with_timeout(&S::default(), "the abort", bank.prepared(0)).await;

@@ -1,5 +1,6 @@
 //! The guarantees of messages, requests and streams: on tokio, on smol, and between the two.
 
+use std::assert_matches;
 use std::io::{ErrorKind, Write};
 use std::net::TcpListener;
 use std::pin::pin;
@@ -45,10 +46,7 @@ async fn messages_arrive_in_order_whatever_their_length<S: Runtime, T: Runtime>(
     let refused = pair
         .send(MessagePriority::Normal, text((64 << 20) + 1))
         .await;
-    assert!(
-        matches!(refused, Err(Error::TooLarge { .. })),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(Error::TooLarge { .. }));
     let metrics = pair.a.get_all_metrics();
     assert!(metrics.messages_sent > 5000 && metrics.bytes_sent > 21 << 20);
     assert_eq!(
@@ -135,10 +133,7 @@ async fn either_side_ends_a_stream_early<S: Runtime, T: Runtime>() {
     assert_eq!(half.expect("bytes").expect("bytes").to_vec(), b"half");
     drop(given_up);
     let end = with_timeout(&T::default(), "its end", incoming.next()).await;
-    assert!(
-        matches!(end, Some(Err(StreamAborted { from, .. })) if from == A),
-        "{end:?}"
-    );
+    assert_matches!(end, Some(Err(StreamAborted { from, .. })) if from == A);
     let mut unwanted = pair.open().await.expect("open");
     let incoming = with_timeout(&T::default(), "stream", messages.next_stream()).await;
     drop(incoming);

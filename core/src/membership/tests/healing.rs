@@ -1,5 +1,7 @@
 //! Healing of partitions.
 
+use core::assert_matches;
+
 use super::*;
 
 #[test]
@@ -264,10 +266,7 @@ fn join_through_another_name_of_a_connected_member_is_answered() {
     let out = step(&mut machine, Time(0), Input::Join { seeds });
     assert!(out.contains(&Output::Dial { address }));
     let out = step(&mut machine, Time(1), Input::Alias { node, address });
-    assert!(
-        matches!(&sent(&out)[..], [(1, Message::Join(_))]),
-        "{out:?}"
-    );
+    assert_matches!(&sent(&out)[..], [(1, Message::Join(_))], "{out:?}");
     let reply = Message::JoinReply(JoinReply {
         updates: [update(1, 1, State::Alive)].to_vec(),
         more: false,

@@ -1,5 +1,7 @@
 //! Direct and indirect probes of a single node.
 
+use core::assert_matches;
+
 use super::*;
 
 #[test]
@@ -64,7 +66,7 @@ fn probe_is_repeated_over_a_connection_that_replaces_another() {
     let first = sent(&step(&mut machine, began, up.clone()));
     assert_eq!(first, [], "the ping has waited for this connection");
     let second = sent(&step(&mut machine, began, up));
-    assert!(matches!(second[..], [(2, Message::Ping(_))]), "{second:?}");
+    assert_matches!(second[..], [(2, Message::Ping(_))]);
 }
 
 #[test]
@@ -222,10 +224,7 @@ fn ack_reveals_updates_that_gossip_missed() {
         "the same boot, later"
     );
     let (asked, held) = answered(Incarnation::of_boot(2));
-    assert!(
-        matches!(asked[..], [(2, Message::Join(_))]),
-        "an unknown boot"
-    );
+    assert_matches!(asked[..], [(2, Message::Join(_))], "an unknown boot");
     assert_eq!(held, Some(known));
     let (observed, held) = answered(Incarnation::of_boot(0));
     let updates = [update(2, 1, State::Alive)].to_vec();

@@ -1,5 +1,7 @@
 //! How a single node merges one update.
 
+use core::assert_matches;
+
 use super::*;
 
 #[test]
@@ -32,7 +34,7 @@ fn nothing_is_sent_before_the_start() {
             address: address(2)
         })
     );
-    assert!(matches!(sent(&out)[..], [(3, Message::Join(_))]), "{out:?}");
+    assert_matches!(sent(&out)[..], [(3, Message::Join(_))], "{out:?}");
 }
 
 #[test]
@@ -242,14 +244,14 @@ fn suspicion_needs_a_second_confirmation() {
         // After that, one more report of the death is enough.
         let observed = gossip(5, [accused_by(5, State::Dead)].to_vec());
         let died = member_events(&step(&mut machine, Time(3), observed));
-        assert!(matches!(died[..], [MemberEvent::Died { .. }]), "{died:?}");
+        assert_matches!(died[..], [MemberEvent::Died { .. }]);
     }
     // Where relays send no negative answers, one accuser is enough.
     let mut machine = knowing(&[2, 3]);
     machine.config.lifeguard.nacks = false;
     let observed = gossip(3, [accused_by(3, State::Dead)].to_vec());
     let suspected = member_events(&step(&mut machine, Time(1), observed));
-    assert!(matches!(suspected[..], [MemberEvent::Suspected { .. }]));
+    assert_matches!(suspected[..], [MemberEvent::Suspected { .. }]);
 }
 
 /// An unconfirmed suspicion may only mean that this node was isolated.
@@ -268,7 +270,7 @@ fn unconfirmed_suspicion_is_withdrawn_when_another_member_reports_alive() {
     assert_eq!(member_events(&step(&mut machine, now, suspicion)), []);
     let observed = || gossip(3, [update(2, 1, State::Alive)].to_vec());
     let back = member_events(&step(&mut machine, now, observed()));
-    assert!(matches!(back[..], [MemberEvent::Joined(_)]), "{back:?}");
+    assert_matches!(back[..], [MemberEvent::Joined(_)]);
     // With a confirmation it remains until node 2 itself refutes it.
     let dead = gossip(3, [believed(2, 1, State::Dead)].to_vec());
     step(&mut machine, now, dead);

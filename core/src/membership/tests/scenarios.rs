@@ -1,5 +1,7 @@
 //! Joins, crashes and leaves in a whole cluster.
 
+use core::assert_matches;
+
 use super::*;
 
 #[test]
@@ -111,13 +113,13 @@ fn crash_without_broken_connections_is_detected_by_probing() {
     for observer in [1, 2, 4, 5] {
         assert_eq!(net.state(observer, 3), Some(State::Dead));
         let observed = net.about(observer, 3, crashed);
-        assert!(matches!(
+        assert_matches!(
             observed[..],
             [
                 (_, MemberEvent::Suspected { .. }),
                 (_, MemberEvent::Died { .. })
             ]
-        ));
+        );
     }
 }
 
@@ -200,15 +202,17 @@ fn graceful_leave_is_seen_as_left_and_never_as_dead() {
         .iter()
         .filter(|(at, _, _)| *at >= leaving)
         .collect();
-    assert!(
-        matches!(answers[..], [(_, NodeId(4), Output::LeaveDone)]),
+    assert_matches!(
+        answers[..],
+        [(_, NodeId(4), Output::LeaveDone)],
         "{answers:?}"
     );
     net.run(SECOND * 30);
     for observer in [1, 2, 3, 5] {
         let observed = net.about(observer, 4, leaving);
-        assert!(
-            matches!(observed[..], [(_, MemberEvent::Left { .. })]),
+        assert_matches!(
+            observed[..],
+            [(_, MemberEvent::Left { .. })],
             "{observed:?}"
         );
         assert_eq!(net.state(observer, 4), Some(State::Left));
@@ -251,11 +255,9 @@ fn leave_then_join_in_one_process() {
         .iter()
         .filter(|(at, _, _)| *at >= back)
         .collect();
-    assert!(
-        matches!(
-            answers[..],
-            [(_, NodeId(4), Output::Joined(JoinOutcome::Accepted))]
-        ),
+    assert_matches!(
+        answers[..],
+        [(_, NodeId(4), Output::Joined(JoinOutcome::Accepted))],
         "{answers:?}"
     );
 }

@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use super::super::*;
 use super::cluster::{Cluster, Disk};
@@ -160,10 +161,7 @@ fn snapshot_records_repeat_that_a_rebuild_is_pending() {
     };
     let records = install(&mut raft, 5);
     let last = records.len() - 1;
-    assert!(matches!(
-        records[last],
-        Record::LogTail { is_last: true, .. }
-    ));
+    assert_matches!(records[last], Record::LogTail { is_last: true, .. });
     assert_eq!(records[last - 1], Record::Rebuild { token: 77 });
     assert_eq!(super::helpers::fold(&records).rebuild, Some(77));
     let records = install(&mut raft, 9);

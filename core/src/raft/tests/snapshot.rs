@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use super::super::*;
 use super::cluster::Cluster;
@@ -323,10 +324,8 @@ fn claim_to_hold_too_much_of_a_snapshot_is_a_peer_fault() {
         3,
         append_reply(1, asked.round + 2, matched(39)),
     );
-    assert!(matches!(
-        &done[..],
-        [Output::Send { message: Message::Append(it), .. }] if it.entries.len() == 1
-    ));
+    assert_matches!(&done[..],
+        [Output::Send { message: Message::Append(it), .. }] if it.entries.len() == 1);
 }
 
 #[test]

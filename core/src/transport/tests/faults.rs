@@ -3,6 +3,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use super::super::frame::{HEADER_LEN, Header, Kind};
 use super::super::*;
@@ -395,7 +396,7 @@ fn random_and_damaged_bytes_close_at_most_once() {
             0 => survived += 1,
             1 => {
                 closed += 1;
-                assert!(matches!(events.last(), Some(Event::Closed(_))));
+                assert_matches!(events.last(), Some(Event::Closed(_)));
                 assert_eq!(end.receive(&valid), []);
             }
             more => panic!("closed {more} times"),

@@ -2,6 +2,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use super::super::*;
 use super::harness::*;
@@ -77,7 +78,7 @@ fn lower_limits_of_both_ends_apply_also_in_the_next_session() {
             assert_eq!(open(max), Err(SubmitError::TooManyStreams { max: 1 }));
             let (id, body) = (1, &vec![0; 2 * max][..]);
             let reply = session.submit(NOW, Priority::Low, Outgoing::Reply { id, body });
-            assert!(matches!(reply, Err(SubmitError::TooLarge { .. })));
+            assert_matches!(reply, Err(SubmitError::TooLarge { .. }));
             session.give_up();
         }
     }

@@ -2,6 +2,7 @@
 
 use alloc::vec;
 use alloc::vec::Vec;
+use core::assert_matches;
 
 use super::super::frame::{Header, Kind};
 use super::super::{
@@ -443,7 +444,7 @@ fn host_reconnects_while_traffic_is_pending() {
     assert_eq!(a.tick(9000), None);
     assert_eq!(a.tick(11_000), Some(Stall::Connect));
     assert!(a.ended.is_empty());
-    assert!(matches!(a.tick(15_000), Some(Stall::Failed(_))));
+    assert_matches!(a.tick(15_000), Some(Stall::Failed(_)));
     assert_eq!(a.ended, [(1, "unknown")]);
 }
 
@@ -709,10 +710,7 @@ fn waiting_replies_are_bounded_and_end_with_their_session() {
     // One is in the send queue, and one crosses the bound.
     assert_eq!(long, WAITING_REPLY_BYTES_MAX / 100_000 + 2);
     assert_eq!(a.reply(0, 2), Err(SubmitError::Full));
-    assert!(matches!(
-        a.reply(0, 200_000),
-        Err(SubmitError::TooLarge { .. })
-    ));
+    assert_matches!(a.reply(0, 200_000), Err(SubmitError::TooLarge { .. }));
     let refusals = (0..2000).take_while(|id| a.reply(*id, 1).is_ok()).count();
     assert_eq!(long + refusals, 1 + 1024);
     a.traffic.give_up(&mut note(&mut a.ended));

@@ -161,6 +161,8 @@ pub(super) fn body_of(message: &Message) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -171,7 +173,7 @@ mod tests {
         assert!(transfers.begin(NodeId(9), 1, Job::Give).is_none());
         let hold = |name| Job::Hold(MachineName::new(name).unwrap());
         let held = ["a", "b", "a"].map(|name| transfers.begin(NodeId(9), 1, hold(name)));
-        assert!(matches!(held, [Some(_), Some(_), None]));
+        assert_matches!(held, [Some(_), Some(_), None]);
         drop(given.pop());
         assert!(transfers.begin(NodeId(1), 1, Job::Give).is_none());
         assert!(transfers.begin(NodeId(9), 1, Job::Give).is_some());
@@ -204,9 +206,9 @@ mod tests {
         let transfers = Transfers::default();
         let mut answer = transfers.expect(7, NodeId(2));
         transfers.on_answer(NodeId(3), 7, Answer::Held);
-        assert!(matches!(answer.try_recv(), Ok(None)));
+        assert_matches!(answer.try_recv(), Ok(None));
         transfers.on_answer(NodeId(2), 7, Answer::Held);
-        assert!(matches!(answer.try_recv(), Ok(Some(Answer::Held))));
+        assert_matches!(answer.try_recv(), Ok(Some(Answer::Held)));
         drop(transfers.expect(8, NodeId(2)));
         let _waits = transfers.expect(9, NodeId(2));
         assert_eq!(lock(&transfers.asked).len(), 1, "nobody waits for 8");
