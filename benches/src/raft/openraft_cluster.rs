@@ -167,8 +167,11 @@ async fn start(nodes: usize, router: &Router) -> Raft {
     leader.initialize(members).await.expect("it is new");
     for raft in &rafts {
         let wait = raft.wait(Some(Duration::from_secs(20)));
-        let known = wait.current_leader(0, "the first one leads").await;
-        known.expect("the first one leads");
+        // The leader refuses writes until a quorum has answered its first entry.
+        let applied = wait
+            .applied_index_at_least(Some(1), "the first entry")
+            .await;
+        applied.expect("the first node leads");
     }
     leader
 }
