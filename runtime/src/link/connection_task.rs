@@ -382,7 +382,8 @@ impl<S: Runtime> ConnectionTask<S> {
         let sent = self.context.mailbox.send(driver_event).await;
         // Only now: if the connection ends while `LinkUp` waits, its dial must count as failed.
         self.peer = self.peer.or(established);
-        sent.err().map(|_driver_gone| ConnectionEnd::Local)
+        // The driver is gone after a shutdown, but queued frames still need acknowledgements.
+        (sent.is_err() && self.connection.link.is_open()).then_some(ConnectionEnd::Local)
     }
 }
 

@@ -214,6 +214,31 @@ async fn drained_leader_has_handed_over_and_answered_its_requests<S: Runtime>() 
     }
 }
 
+/// The reply is larger than the congestion window, so the stopping node needs acknowledgements.
+/// They arrive behind a proposal, for which it has no use any more.
+#[tokio::test]
+async fn reply_leaves_although_messages_of_the_cluster_arrive_during_the_shutdown() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let stopping = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let requester = test_cluster.started::<TokioRuntime>(2, 1).await;
+    let joined = requester.join_cluster(vec![stopping.local_addr().expect("it listens")]);
+    joined.await.expect("a member answered");
+    let barrier = || requester.propose(quorate_runtime::control::Command::Barrier);
+    let _applied = barrier().await.expect("there is a leader");
+    let answer = requester.request(NodeId(1), b"?", MessagePriority::Normal, TIMEOUT);
+    let answer_and_stop = async {
+        let request = stopping.messages().next().await.expect("a request");
+        let reply = request.reply.expect("it is a request");
+        reply.send(vec![7; 500_000]).expect("it is connected");
+        let _unanswered = poll_once(barrier()).await;
+        stopping.shutdown().await;
+    };
+    let (answer, ()) = zip(answer, answer_and_stop).await;
+    assert_eq!(answer.map(|it| it.len()), Ok(500_000));
+    requester.shutdown().await;
+}
+
 /// The host answers each request only when the next one has arrived.
 async fn drain_ends_although_a_request_is_always_pending<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
