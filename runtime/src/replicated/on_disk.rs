@@ -106,10 +106,16 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     ) -> Result<Replicated<S, M>, Error> {
         let context = self.context()?;
         let runtime = &context.runtime;
-        let read = move || (catch_unwind(AssertUnwindSafe(|| state.applied())), state);
+        // With the panic's `dyn Any` in the result, rustc cannot prove that this future is `Send`.
+        let read = move || {
+            (
+                catch_unwind(AssertUnwindSafe(|| state.applied())).ok(),
+                state,
+            )
+        };
         let found = runtime.blocking(read).await;
         let (applied, state) = found.map_err(|_| self.stop_reason())?;
-        let applied = applied.unwrap_or_else(|_| Err(io::Error::other("`applied` panicked")));
+        let applied = applied.unwrap_or_else(|| Err(io::Error::other("`applied` panicked")));
         let applied = applied.map_err(|error| {
             let reason = storage_failed(error).to_string();
             match quorate_core::id::MachineName::new(name) {

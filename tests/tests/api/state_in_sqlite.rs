@@ -38,7 +38,10 @@ async fn node(
     }
     let file = directory.join(format!("n{number}.db"));
     let database = Sqlite::open(&file).expect("a database");
-    let replicated = manager.replicated_on_disk("sqlite", database).await;
+    // In a task, because the future must be `Send`.
+    let node = manager.clone();
+    let opened = tokio::spawn(async move { node.replicated_on_disk("sqlite", database).await });
+    let replicated = opened.await.expect("it ran");
     (manager, replicated.expect("it runs"))
 }
 
