@@ -128,7 +128,7 @@ impl<S: Runtime> Sessions<S> {
     ///
     /// Waits while the session's owner, the node that stores it, is being replaced. Without a
     /// quorum that wait does not end. If the future is dropped, the session may still have moved
-    /// here: resume it again.
+    /// here, even after another node has resumed it: resume it again.
     ///
     /// # Errors
     /// [`Error::SessionLost`] when there is no such session: it has ended, it was unused for an
