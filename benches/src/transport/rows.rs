@@ -228,7 +228,9 @@ impl Runner<'_> {
     }
 
     fn urgent(&self, row: Row, rate: Option<u32>) -> Vec<Figure> {
-        let (certificates, span) = (self.certificates, self.span);
+        // In less time, a contender that stalls sends too few messages for a percentile.
+        let span = self.span.max(Duration::from_millis(250));
+        let certificates = self.certificates;
         let to_values = |(latencies, rate): (Vec<u64>, f64)| {
             let mut values = percentiles(latencies);
             values.push(rate);
