@@ -1,5 +1,7 @@
 //! Checksums for log records, snapshots and recordings.
 
+// Only builds without `simd` call it, and Cargo has no dependency on the absence of a feature.
+use crc as _;
 use twox_hash::XxHash3_64;
 
 /// A checksum function. The checksum of zeros is not zero, so a run of zeros is no valid frame.
