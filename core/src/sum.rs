@@ -1,6 +1,6 @@
 //! Checksums for log records, snapshots and recordings.
 
-// Only builds without `simd` call it, and Cargo has no dependency on the absence of a feature.
+// Only builds without `simd` call this crate. Cargo would report it as unused in the others.
 use crc as _;
 use twox_hash::XxHash3_64;
 

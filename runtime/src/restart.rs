@@ -131,8 +131,8 @@ pub(crate) async fn run<S: Runtime>(
     if context.submit(DriverEvent::Shutdown).await.is_none() {
         return;
     }
-    // Also if this task is dropped: a host's `main` may return as soon as it sees the node stop,
-    // and tokio then drops all tasks.
+    // Restarts the process when this task ends or is dropped: a host's `main` may return as soon as
+    // it sees the node stop, and tokio then drops all tasks.
     let _restarts = DropGuard::new(method, |method| {
         if matches!(method, RestartMethod::Exec) {
             exec();

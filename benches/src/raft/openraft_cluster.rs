@@ -92,10 +92,8 @@ impl Cluster {
 
     /// Makes `count` proposals, `batch` at a time.
     pub fn propose(&self, batching: Batching, count: u64, batch: usize, data: &[u8]) {
-        let (count, raft) = (
-            usize::try_from(count).expect("a small number"),
-            &self.leader,
-        );
+        let count = usize::try_from(count).expect("a small number");
+        let raft = &self.leader;
         let clients = match batching {
             Batching::Clients => Vec::from_fn(batch, |client| {
                 let share = count / batch + usize::from(client < count % batch);

@@ -108,10 +108,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let runtime = &context.runtime;
         // With the panic's `dyn Any` in the result, rustc cannot prove that this future is `Send`.
         let read = move || {
-            (
-                catch_unwind(AssertUnwindSafe(|| state.applied())).ok(),
-                state,
-            )
+            let applied = catch_unwind(AssertUnwindSafe(|| state.applied()));
+            (applied.ok(), state)
         };
         let found = runtime.blocking(read).await;
         let (applied, state) = found.map_err(|_| self.stop_reason())?;

@@ -158,7 +158,7 @@ impl<M: StateMachine> Task<M> {
 
     /// Runs until the node stops.
     pub(super) async fn run<S: Runtime>(mut self, work: Queue, context: Arc<NodeContext<S>>) {
-        // The callers who wait for queued work learn that the node has stopped when it is dropped.
+        // Drops the queued work at the end, so that its callers learn that the node has stopped.
         let work = DropGuard::new(work, |work| {
             work.close();
             while work.try_recv().is_ok() {}
