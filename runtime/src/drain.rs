@@ -96,6 +96,26 @@ pub(crate) async fn finish_prepared<S: Runtime>(context: &NodeContext<S>, limit:
     let _still_in_doubt = context.runtime.within(limit, finished).await;
 }
 
+/// Waits until the connected nodes and clients have the replies and messages that are queued for
+/// them. A shutdown would give those only a second.
+///
+/// A peer can read as slowly as it likes, so this gives up like [`finish_prepared`].
+pub(crate) async fn flush<S: Runtime>(context: &NodeContext<S>, limit: Duration) {
+    let connections = context.registry.all().into_iter();
+    let mut checks: Vec<_> = (connections.map(|it| it.peer().clone().flush_check())).collect();
+    let flushed = async {
+        loop {
+            checks.retain_mut(|is_flushed| !is_flushed());
+            if checks.is_empty() {
+                break;
+            }
+            context.runtime.sleep(HAND_OVER_AGAIN).await;
+        }
+    };
+    let limit = limit.min(context.leave_timeout);
+    let _still_queued = context.runtime.within(limit, flushed).await;
+}
+
 /// Waits until the host of this draining node has released its exclusive roles. The next holder
 /// would otherwise wait for the lease. No node serves them meanwhile, so this gives up after half a
 /// lease.
@@ -195,6 +215,7 @@ pub(crate) async fn finish<S: Runtime>(context: Arc<NodeContext<S>>) {
             hand_over(&context, |_| {}).await;
             serving.answered_so_far().await;
             finish_prepared(&context, context.leave_timeout).await;
+            flush(&context, context.leave_timeout).await;
             serving.set_drained(true);
             loop {
                 context.runtime.sleep(HAND_OVER_AGAIN).await;

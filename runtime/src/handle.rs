@@ -310,7 +310,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// it does nothing. If the future is dropped, the node may still run, or stop later: call it
     /// again to be certain.
     ///
-    /// Queued messages and replies get one second to leave, also after a [`drain`](Self::drain).
+    /// Queued messages and replies get one second to leave. A [`drain`](Self::drain) waits longer.
     ///
     /// A [`start`](Self::start) in progress may hold the addresses and the log until it returns, so
     /// await it, too. If the disk stalls, this waits 10 s for the log, logs a warning and returns.

@@ -95,6 +95,7 @@ pub(crate) async fn run<S: Runtime>(
                 let (node, unanswered) = (context.name.node, serving.pending());
                 tracing::warn!(%node, unanswered, "restarts without waiting for all replies");
             }
+            drain::flush(&context, wait).await;
             // A node that was cut off may have applied its turn, but not yet the end of the plan.
             // A read would not do: it also succeeds while the other voters' disks stall.
             let barrier = drain::decide(&context, control::Command::Barrier).await;

@@ -112,7 +112,8 @@ settings! {
         join_timeout: Duration = secs(10); ms(100) => secs(600);
         /// How long a node that leaves waits until its vote is handed over; after that it stays a
         /// member. Also how long it hands over sessions and exclusive roles before that, how long
-        /// it waits for its transactions, and how long it gossips its leave.
+        /// it waits for its transactions, and how long it gossips its leave. A drain waits this
+        /// long for its transactions, and again until its replies have arrived.
         leave_timeout: Duration = secs(5), wan secs(15); ms(100) => secs(600);
         /// Dead and left members remembered; the oldest are forgotten beyond that.
         tombstones_max: usize = 4096; 16 => 65_536;

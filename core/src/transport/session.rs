@@ -1105,6 +1105,12 @@ impl Session {
         self.send_queues[priority.index()].acked()
     }
 
+    /// The number of the last frame that was queued in a class.
+    #[must_use]
+    pub fn queued(&self, priority: Priority) -> u64 {
+        self.acked(priority) + self.send_queues[priority.index()].unacked()
+    }
+
     /// Counts the frames acknowledged or received. A connection made progress if this grew.
     pub(super) fn arrived(&self) -> u64 {
         let acked = self.send_queues.iter().map(SendQueue::acked).sum::<u64>();

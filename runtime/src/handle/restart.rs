@@ -45,9 +45,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// restart or [`end_drain`](Self::end_drain) ends the drain. If the future is dropped, the
     /// drain may have begun, and the node may keep its sessions: call it again, or end the drain.
     ///
-    /// Last, it waits for the transactions that the host has prepared or is preparing, for at most
-    /// `membership.leave_timeout` and the rest of `timeout`. It succeeds even if they have not
-    /// ended by then. Later transactions that name this node still arrive.
+    /// Last, it waits for the transactions that the host has prepared or is preparing, and then
+    /// until its queued replies and messages have arrived. Each wait ends without an error after
+    /// `membership.leave_timeout` or the rest of `timeout`. Later transactions that name this node
+    /// still arrive.
     ///
     /// During a [pause](Self::pause_placement) no other node gets its roles. An exclusive role that
     /// it releases has no holder until the pause ends.
@@ -112,7 +113,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let work = context.tasks.until_stopped(work);
         let ended = runtime.within(end.since(self.now()), work).await;
         if ended == Some(Some(true)) {
-            let finished = drain::finish_prepared(context, end.since(self.now()));
+            let finished = async {
+                drain::finish_prepared(context, end.since(self.now())).await;
+                drain::flush(context, end.since(self.now())).await;
+            };
             context.tasks.until_stopped(finished).await;
         }
         if ended == Some(None) || context.mailbox.is_closed() {
@@ -164,8 +168,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Before a node restarts, it hands over leadership, roles and sessions, and answers its
     /// pending requests. It waits for them a quarter of `timeout`, at least 30 s, and as long again
     /// while it refuses new ones. Then it logs a warning and restarts anyway, unless `timeout` has
-    /// ended the plan. It waits for its transactions as [`drain`](Self::drain) does, for at most a
-    /// quarter of `timeout`.
+    /// ended the plan. As in a [`drain`](Self::drain), it also waits for its transactions and until
+    /// its replies have arrived, each for at most a quarter of `timeout`.
     ///
     /// The leader restarts last. The next node follows when the previous one has
     /// been healthy for `verify` and the cluster can do without the next one: a majority of the

@@ -25,7 +25,7 @@ use quorate_tokio::{Certificate, TokioRuntime};
 use crate::refusals::refused;
 use crate::sessions::three;
 
-fn identity(test_cluster: &TestCluster, holder: &str) -> Identity {
+pub(super) fn identity(test_cluster: &TestCluster, holder: &str) -> Identity {
     let names = [format!("{holder}.{CLUSTER}.quorate")];
     test_cluster.authority.certificates_for(&names).identity()
 }

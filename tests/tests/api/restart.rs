@@ -15,8 +15,9 @@ use quorate_runtime::control::RestartEnd;
 use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    ClusterEvent, ClusterNetworkManager, Error, Events, MessagePriority, NodeId, PartitionStatus,
-    Placement, RESTART_EXIT_CODE, Refusal, Request, Restart, RestartMethod, Status,
+    Client, ClusterEvent, ClusterNetworkManager, Error, Events, MessagePriority, NodeId,
+    PartitionStatus, Placement, RESTART_EXIT_CODE, Refusal, Request, Restart, RestartMethod,
+    Status,
 };
 use quorate_tests::broken_link::BrokenLink;
 use quorate_tests::cluster::{
@@ -25,6 +26,7 @@ use quorate_tests::cluster::{
 };
 use quorate_tokio::runtime::TokioRuntime;
 
+use crate::identities::identity;
 use crate::start::LaggingPair;
 
 on_both_runtimes!(
@@ -237,6 +239,35 @@ async fn reply_leaves_although_messages_of_the_cluster_arrive_during_the_shutdow
     let (answer, ()) = zip(answer, answer_and_stop).await;
     assert_eq!(answer.map(|it| it.len()), Ok(500_000));
     requester.shutdown().await;
+}
+
+/// The client reads about 1 MB a second, and a shutdown alone waits only a second.
+#[tokio::test]
+async fn drain_waits_until_a_slow_client_has_its_reply() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let builder = test_cluster.node::<TokioRuntime>(1, 2);
+    let builder = builder.configure(|config| config.membership.leave_timeout = TIMEOUT);
+    let stopping = builder.build().await.expect("a node");
+    stopping.start().await.expect("it starts");
+    let other = test_cluster.started::<TokioRuntime>(2, 2).await;
+    let address = stopping.local_addr().expect("it listens");
+    other.join_cluster(vec![address]).await.expect("it joins");
+    let _slow = BrokenLink::<TokioRuntime>::slow(address, Duration::from_millis(100));
+    let identity = identity(&test_cluster, "client-slow");
+    let client = Client::<BrokenLink<TokioRuntime>>::connect(&identity, [address]).await;
+    let client = client.expect("its certificate is good");
+    let answer = client.request(b"?", TIMEOUT);
+    let answer_and_stop = async {
+        let request = stopping.messages().next().await.expect("a request");
+        let reply = request.reply.expect("it is a request");
+        reply.send(vec![7; 4_000_000]).expect("it is connected");
+        assert_eq!(stopping.drain(TIMEOUT).await, Ok(()));
+        stopping.shutdown().await;
+    };
+    let (answer, ()) = zip(answer, answer_and_stop).await;
+    assert_eq!(answer.map(|it| it.len()), Ok(4_000_000));
+    other.shutdown().await;
 }
 
 /// The host answers each request only when the next one has arrived.

@@ -1,5 +1,7 @@
 //! Replies of the host, and the quota that they count against.
 
+use std::sync::Arc;
+
 use quorate_core::transport::{Priority, Reply, SubmitError, WAITING_REPLY_BYTES_MAX};
 
 use super::Peer;
@@ -60,6 +62,23 @@ impl Peer {
             send(short)?;
         }
         Err(SubmitError::Full)
+    }
+
+    /// Returns a check of whether the peer has acknowledged all that was queued for it so far,
+    /// including the replies that wait for room. It also passes once the peer is disconnected.
+    pub(crate) fn flush_check(self: Arc<Self>) -> impl FnMut() -> bool + Send {
+        let (generation, mut last) = (self.session_generation(), None);
+        move || {
+            let state = self.lock_of(generation).ok();
+            let Some(state) = state.filter(|it| it.traffic.is_connected()) else {
+                return true;
+            };
+            let session = &state.traffic.session;
+            if last.is_none() && !state.traffic.has_waiting_replies() {
+                last = Some(Priority::ALL.map(|class| (class, session.queued(class))));
+            }
+            last.is_some_and(|last| last.iter().all(|it| session.acked(it.0) >= it.1))
+        }
     }
 
     /// Queues the waiting replies for which there is room now.
