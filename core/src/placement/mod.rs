@@ -41,7 +41,7 @@ use crate::control::{Command, PlacementCommand, RestartEnd, RestartPlan, State};
 pub use crate::control::{Placement, RoleSpec};
 use crate::histogram::Histogram;
 use crate::id::{LogIndex, NodeId, Peer, Zone};
-use crate::membership::Member;
+use crate::membership::{self, Member};
 use crate::metric::metrics;
 use crate::time::{Deadline, Time, Timer, Wake};
 use crate::voters::ChangeRefused;
@@ -93,9 +93,14 @@ impl Review<'_> {
     }
 
     /// Whether a voter is known not to follow the log. Right after an election, healthy voters have
-    /// not answered either.
+    /// not answered either, so only a suspect counts then.
     fn is_behind(&self, node: NodeId) -> bool {
-        self.now >= self.leading + NEW_LEADER_GRACE && self.cluster.behind.contains(&node)
+        let is_suspect = || {
+            let member = self.cluster.membership.member(node);
+            member.is_some_and(|it| it.state == membership::State::Suspect)
+        };
+        self.cluster.behind.contains(&node)
+            && (self.now >= self.leading + NEW_LEADER_GRACE || is_suspect())
     }
 
     /// Asks for another pass at `at` or earlier.

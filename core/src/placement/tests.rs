@@ -268,6 +268,9 @@ mod roles {
         assert_eq!(after(5000, &[2]), grant(peer(3, 1), 5));
         assert_eq!(after(5000, &[2, 3]), grant(peer(2, 1), 5), "none is better");
         assert_eq!(after(1, &[2]), grant(peer(2, 1), 5), "too early to tell");
+        fixture.set_member(peer(2, 1), MemberState::Suspect, |_| {});
+        let proposed = step(&mut fixture, 1, gone(peer(4, 1)));
+        assert_eq!(proposed, grant(peer(3, 1), 5), "unless it is suspected");
     }
 
     #[test]
