@@ -8,7 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_tests::cluster::{TIMEOUT, event, leader, members, wait_for_status, with_timeout};
+use quorate_tests::broken_link::BrokenLink;
+use quorate_tests::cluster::{
+    CLUSTER, POLL_INTERVAL, TIMEOUT, TestCluster, event, leader, members, wait_for_status,
+    with_timeout,
+};
 use quorate_tokio::core::level::Level;
 use quorate_tokio::core::node::Config;
 use quorate_tokio::{
@@ -168,6 +172,52 @@ async fn drain_fails_if_the_quorum_needs_the_node() {
     assert!(text.ends_with(": stop it\n"), "{text}");
     let text = cluster.ask("drain", "n2").await.expect_err("n3 drains");
     assert!(text.contains("do not stop it"), "{text}");
+}
+
+/// n1 and n2 reach each other only through n3, and the partition status does not show that yet.
+#[tokio::test]
+async fn bridge_is_protected_before_it_knows_of_the_cut() {
+    type Cut = BrokenLink<TokioRuntime>;
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let operator = [format!("operator-anna.{CLUSTER}.quorate")];
+    let operator = test_cluster.authority.certificates_for(&operator);
+    (operator.write(&directory.path().join("operator-anna"))).expect("room");
+    let bridge = test_cluster.node::<TokioRuntime>(3, 3);
+    let bridge = bridge.configure(|it| it.health.settle = Duration::from_mins(10));
+    let bridge = bridge.build().await.expect("a node");
+    bridge.start().await.expect("it starts");
+    let ends = [
+        test_cluster.started::<Cut>(1, 3).await,
+        test_cluster.started::<Cut>(2, 3).await,
+    ];
+    let _cuts = ends
+        .each_ref()
+        .map(|it| Cut::cut(it.local_addr().expect("it listens")));
+    for end in &ends {
+        end.join_cluster(vec![address(&bridge)])
+            .await
+            .expect("it joins");
+    }
+    let is_relayed = async {
+        let at = ends[0].local_addr().expect("it listens");
+        let links = async || ends[0].links().await.expect("it runs");
+        while links().await.iter().all(|it| it.relay.is_none()) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        at
+    };
+    let at = with_timeout(&TokioRuntime::default(), "a relay", is_relayed).await;
+    leader(&ends[0]).await;
+    for line in [
+        format!("members {at} --remove n3"),
+        format!("drain {at} n3"),
+    ] {
+        let text = quorate(directory.path(), &line)
+            .await
+            .expect_err("it is needed");
+        assert!(text.contains("has just broken"), "{text}");
+    }
 }
 
 /// A host whose commits fail until the test sets the flag.
@@ -368,6 +418,8 @@ async fn drain_of_a_holder_during_a_pause_needs_force() {
     created.await.expect("a quorum");
     let held = with_timeout(&TokioRuntime::default(), "the role", role.acquired()).await;
     let held = held.expect("it runs");
+    let text = cluster.ask("status", "").await.expect("it answers");
+    assert!(text.contains("roles    n1 holds writer\n"), "{text}");
     cluster.ask("drain", "n2 --end").await.expect("a quorum");
     let paused = first.pause_placement(Duration::from_mins(10)).await;
     paused.expect("a quorum");
@@ -662,7 +714,7 @@ async fn leader_transfer_moves_leadership_while_events_are_followed() {
         cluster
             .ask_until("leader transfer", &options, has_moved)
             .await;
-        wait_for_status(first, |it| it.leader.filter(|it| *it == to)).await;
+        assert_eq!(leader(first).await, to);
     }
     while Some(last) <= newest {
         let number = next_number().await;
@@ -723,6 +775,16 @@ async fn restart_takes_only_the_named_node_and_level_rises_after_the_upgrade() {
         true
     };
     cluster.ask_until("level", "--raise 2", is_raised).await;
+}
+
+#[tokio::test]
+async fn command_that_was_never_proposed_is_not_reported_as_in_doubt() {
+    let cluster = Cluster::configured(2, |it| it.control.proposal_timeout = Duration::from_secs(1));
+    let cluster = cluster.await;
+    cluster.nodes[1].shutdown().await;
+    wait_for_status(&cluster.nodes[0], |it| (!it.has_quorum).then_some(())).await;
+    let text = cluster.ask("restart", "").await.expect_err("no quorum");
+    assert!(text.contains("reaches no leader"), "{text}");
 }
 
 /// After a restart without a leader, a node knows only the level of its last snapshot.

@@ -233,8 +233,9 @@ fn problems_of_voters(status: &Status, quorum: &Quorum, members: &[Member]) -> V
     let unknown = list(voters.iter().filter(|voter| !is_known(voter)));
     problems.extend(unknown.map(|unknown| {
         format!(
-            "of the voters, {unknown} never joined here: start them, and call `join_cluster` \
-             with the address of a node that runs; if they run, look for refusals in the log"
+            "of the voters, this node has not met {unknown} since its start: start them, and call \
+             `join_cluster` with the address of a node that runs; if they run, check the network \
+             and look for refusals in the log"
         )
     }));
     problems
@@ -421,7 +422,7 @@ mod tests {
             (
                 health(&[1, 2, 3], &alone, &voters(1)),
                 unavailable,
-                vec!["1 of the voters n1 n2 n3", "n2, n3 never", "join_cluster"],
+                vec!["1 of the voters n1 n2 n3", "not met n2, n3", "join_cluster"],
             ),
         ] {
             let text = health.to_string();

@@ -149,6 +149,8 @@ pub struct LinkHealth {
     pub bandwidth: Option<Bandwidth>,
     /// The member that forwards the messages of the hosts, if they do not go directly.
     pub relay: Option<NodeId>,
+    /// The relay is only the faster route: there is a direct connection, too.
+    pub is_detour: bool,
 }
 
 /// The measurements of a connection since they were last collected.
@@ -226,6 +228,7 @@ impl LinkMonitor {
     pub(super) fn on_down(&mut self, node: NodeId) {
         if let Some(link) = self.links.get_mut(&node) {
             (link.is_connected, link.probed_at) = (false, None);
+            self.changes += u64::from(link.relay.is_some());
         }
     }
 
@@ -480,6 +483,7 @@ impl Link {
             loss: self.window.loss(),
             bandwidth: self.bandwidth,
             relay: self.relay,
+            is_detour: self.relay.is_some() && self.is_connected,
         }
     }
 

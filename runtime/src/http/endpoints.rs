@@ -22,7 +22,7 @@ use std::time::Duration;
 use async_lock::Semaphore;
 use quorate_core::balance;
 use quorate_core::control::RestartEnd;
-use quorate_core::health::{Delays, LinkHealth};
+use quorate_core::health::{Delays, LinkHealth, PartitionStatus};
 use quorate_core::id::{Epoch, RoleName};
 use quorate_core::membership::{Member, State};
 use quorate_core::raft::Role;
@@ -254,6 +254,7 @@ impl<S: Runtime> Endpoints<S> {
             "requests": self.requests(),
             "unanswered": self.context.inbox.serving().pending(),
             "drained": self.context.inbox.serving().is_drained(),
+            "partitioned": view.partition != PartitionStatus::Whole,
             "only_bridge": view.is_only_bridge,
             "disk_stalled": view.is_disk_stalled,
             "strategy": self.context.router.strategy().to_string(),
@@ -306,8 +307,10 @@ fn links(view: &PublishedView) -> Vec<[u64; 4]> {
     let live = BTreeSet::from_iter(live.map(|it| it.node).filter(|it| *it != me));
     let others = (view.links_of_others.iter()).filter(|(from, _)| live.contains(from));
     let others = others.map(|(from, link)| {
-        let latency = u64::from(link.latency) * 10;
-        [from.0, link.node.0, u64::from(link.quality), latency]
+        // A death makes no member publish its links again.
+        let works = link.node == me || live.contains(&link.node);
+        let quality = if works { link.quality.into() } else { 0 };
+        [from.0, link.node.0, quality, u64::from(link.latency) * 10]
     });
     own.chain(others).collect()
 }
@@ -329,6 +332,7 @@ fn link(link: &LinkHealth) -> Value {
         "samples": link.latency.samples,
         "loss": link.loss.permille,
         "relay": link.relay.map(|relay| relay.0),
+        "detour": link.is_detour,
         "bytes_per_second": link.bandwidth.map(|bandwidth| bandwidth.bytes_per_second),
         "why": format!(
             "16 KiB take {latency:.1?} for latency, {jitter:.1?} for jitter, {transfer:.1?} for \
@@ -525,7 +529,7 @@ fn follows(view: &PublishedView, host: &Host, max_lag: u64) -> Check {
 fn holds(now: Time, view: &PublishedView, host: &Host, role: &str) -> Check {
     let known = RoleName::new(role).ok();
     let Some((name, state)) = known.and_then(|role| view.roles.get_key_value(&role)) else {
-        return Err(format!("the role {role} was never granted"));
+        return Err(format!("this node knows of no grant of the role {role}"));
     };
     let may_act = view.role_lease_end.is_some_and(|end| now < end);
     let must_stop = view.must_release(name) || host.given_up.contains(name);
@@ -547,7 +551,8 @@ fn holds(now: Time, view: &PublishedView, host: &Host, role: &str) -> Check {
 #[cfg(test)]
 mod tests {
     use quorate_core::control::RoleState;
-    use quorate_core::id::{Epoch, LogIndex, Peer};
+    use quorate_core::health::PublishedLink;
+    use quorate_core::id::{Epoch, LogIndex, NodeId, Peer};
     use quorate_core::quorum::Shortfall;
 
     use super::*;
@@ -580,6 +585,24 @@ mod tests {
             check.is_ok()
         };
         paths.into_iter().filter(is_well).collect()
+    }
+
+    #[test]
+    fn link_to_a_dead_member_is_bad_whatever_was_published() {
+        let mut view = view(&[1, 2, 3], &[State::Alive, State::Alive, State::Dead], &[]);
+        let link = |node| {
+            let (node, quality, latency) = (NodeId(node), 100, 7);
+            (
+                NodeId(2),
+                PublishedLink {
+                    node,
+                    quality,
+                    latency,
+                },
+            )
+        };
+        view.links_of_others = Arc::new(vec![link(1), link(3)]);
+        assert_eq!(links(&view), [[2, 1, 100, 70], [2, 3, 0, 70]]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The subcommands that inspect or change a running cluster through any of its nodes.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -256,6 +257,15 @@ pub(crate) async fn status(target: &Target) -> Result<Report> {
         "applied  {} of {} entries",
         status.applied, status.commit
     )?;
+    let mut by_holder: BTreeMap<Option<u64>, Vec<&str>> = BTreeMap::new();
+    for role in value["roles"].as_array().into_iter().flatten() {
+        let held = by_holder.entry(role["holder"].as_u64()).or_default();
+        held.extend(role["name"].as_str());
+    }
+    for (holder, roles) in by_holder {
+        let holder = holder.map_or("no node".into(), |it| NodeId(it).to_string());
+        writeln!(text, "roles    {holder} holds {}", roles.join(", "))?;
+    }
     if let Some(pause) = value["pause"].as_u64() {
         let end = format!(
             "`quorate pause {} --end {pause}` ends that",
@@ -345,11 +355,10 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
             .find(|it| it.node == node && it.state.is_live())
             && !options.force
             && let Ok(own) = options.target.page_of(member).await
-            && own["only_bridge"] == true
+            && let Some(why) = needed_as_bridge(&options.target, &own, &members).await
         {
             return Err(format!(
-                "{node} is not removed: the other voters reach each other only through it. See \
-                 `quorate links`, or add --force"
+                "{node} is not removed: {why}. See `quorate links`, or add --force"
             )
             .into());
         }
@@ -427,8 +436,18 @@ pub(crate) async fn links(target: &Target) -> Result<Report> {
 }
 
 pub(crate) async fn leader(Leader::Transfer { target, to }: &Leader) -> Result<Report> {
-    let leader = target.connect().await?.transfer_leadership(*to).await?;
-    let text = format!("{leader} campaigns with the vote of the previous leader\n");
+    let client = target.connect().await?;
+    let leader = client.transfer_leadership(*to).await?;
+    // The previous leader answers when it has given its vote, but the others may not give theirs.
+    if !until(&client, Duration::from_secs(10), |it| {
+        it.leader == Some(leader)
+    })
+    .await?
+    {
+        let why = "it may not reach a majority of the voters. See `quorate status`";
+        return Err(format!("{leader} has campaigned, but does not lead: {why}").into());
+    }
+    let text = format!("{leader} leads\n");
     let value = json!({ "leader": leader.to_string() });
     Ok(Report { text, value })
 }
@@ -533,10 +552,12 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let after = timeout(options.timeout, handed_over).await.map_err(late)?;
     let ended = || format!("do not stop {drained}: its drain was ended, or it has restarted");
     let after = after.map_err(|it| unchecked(&*it))?.ok_or_else(ended)?;
-    if cluster(&itself).await.map_err(|it| unchecked(&*it))?["only_bridge"] == true {
+    let own = cluster(&itself).await.map_err(|it| unchecked(&*it))?;
+    let members = client.members().await.map_err(|it| unchecked(&it))?;
+    if let Some(why) = needed_as_bridge(&options.target, &own, &members).await {
         return Err(format!(
-            "{drained} is drained, but do not stop it: the other voters reach each other only \
-             through it. See `quorate links`; `--end` ends the drain"
+            "{drained} is drained, but do not stop it: {why}. See `quorate links`; `--end` ends \
+             the drain"
         )
         .into());
     }
@@ -600,6 +621,32 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         "{drained} leads nothing, holds no role and no session, and has answered the requests \
          from before its drain: {advice}\n"
     )))
+}
+
+/// Why the quorum may depend on the node with the page `own` as a relay. That node can judge a cut
+/// only once it reports a partition, but the ends of the cut link use it long before.
+async fn needed_as_bridge(target: &Target, own: &Value, members: &[Member]) -> Option<String> {
+    if own["only_bridge"] == true {
+        return Some("the other voters reach each other only through it".to_owned());
+    }
+    let is_other_voter = |it: &Value| it["votes"] == true && it["node"] != own["node"];
+    let is_relayed = |it: &&Value| {
+        is_other_voter(it) && it["link"]["relay"] == own["node"] && it["link"]["detour"] == false
+    };
+    for member in members.iter().filter(|it| it.state.is_live()) {
+        if own["partitioned"] == false
+            && members_of(own).any(|it| it["node"] == member.node.0 && is_other_voter(it))
+            && let Ok(page) = target.page_of(member).await
+            && let Some(other) = members_of(&page).find(is_relayed)
+        {
+            return Some(format!(
+                "the link between {} and n{} has just broken, and it relays for them. Repeat the \
+                 command when `quorate status` reports the partition",
+                member.node, other["node"]
+            ));
+        }
+    }
+    None
 }
 
 /// Asks a member itself: one whose disk is lost or hangs is alive, but acknowledges nothing. One
@@ -708,7 +755,13 @@ pub(crate) async fn catch_up(client: &Client) -> Result<()> {
         // Unlike a read, a proposal waits for a leader, and needs no feature level. An operator
         // may not propose a `Barrier`; no pause has the index 0, so this changes nothing either.
         let nothing = PlacementCommand::Resume { pause: LogIndex(0) };
-        let index = decide(client, control::Command::Placement(nothing)).await?;
+        let decided = decide(client, control::Command::Placement(nothing)).await;
+        let index = decided.map_err(|error| {
+            match (error.downcast_ref()).is_some_and(CallError::may_have_happened) {
+                true => "this node reaches no leader: ask another one".into(),
+                false => error,
+            }
+        })?;
         until_applied(client, Duration::from_secs(10), index).await?;
     }
     Ok(())
