@@ -86,6 +86,7 @@ impl Checkers {
         checkers.core_goes_on.extra_ns = elections + pauses;
         checkers.hostile_peer.extra_ns = pauses;
         checkers.placement_settles.extra_ns = elections;
+        checkers.services_recover.extra_ns = elections;
         let bound = witnesses_transfer_leadership::BOUND_NS;
         checkers.witnesses_transfer_leadership.extra_ns =
             extra(bound, &|it| bound + 4 * timeout(it));

@@ -69,6 +69,7 @@ pub mod roles_stay;
 pub mod routes_are_current;
 pub mod routes_are_steady;
 pub mod sends_end;
+pub mod services_recover;
 pub mod sessions_go_on;
 pub mod slow_reader_alone;
 pub mod snapshots_match_the_log;
@@ -129,6 +130,7 @@ pub struct Checkers {
     pub leader_steps_down: leader_steps_down::Checker,
     pub membership_converges: membership_converges::Checker,
     pub placement_settles: placement_settles::Checker,
+    pub services_recover: services_recover::Checker,
     pub progress: progress::Checker,
     pub core_goes_on: core_goes_on::Checker,
     pub event_rate: event_rate::Checker,

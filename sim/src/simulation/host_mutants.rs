@@ -486,6 +486,11 @@ pub(crate) const HOST_MUTANTS: &[(&str, &str, HostFault)] = &[
         }),
     ),
     (
+        "read-index-is-lost",
+        "Only the leader confirms reads, because its answers to the others are lost.",
+        HostFault::DropsReceived(|it| matches!(it, Raft(raft::Message::ReadIndexReply(_)))),
+    ),
+    (
         "reads-before-applied",
         "A follower answers a read before it has applied up to the read index.",
         HostFault::AltersReceived(|view, message| {

@@ -384,10 +384,14 @@ impl Simulation {
 
     /// Whether all faults healed a while ago and the network is fast.
     fn is_network_stable(&self) -> bool {
-        let (plan, network) = (&self.plan, &self.plan.network);
         let is_healed = |heal: crate::span::Span| self.now >= heal.ns() + SETTLED_NS;
-        plan.heal.is_some_and(is_healed)
-            && plan.link_profiles.is_empty()
+        self.plan.heal.is_some_and(is_healed) && self.is_network_fast()
+    }
+
+    /// Whether all links are fast when there is no fault.
+    pub(super) fn is_network_fast(&self) -> bool {
+        let network = &self.plan.network;
+        self.plan.link_profiles.is_empty()
             && network.bandwidth == 0
             && network.latency_max.ns() <= LATENCY_NS_MAX
     }

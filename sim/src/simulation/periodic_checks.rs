@@ -184,11 +184,12 @@ impl Simulation {
     }
 
     fn check_after_heal(&mut self, since: u64) {
+        // A later fault may stop the clients again.
+        let heal = self.now - since;
+        let is_final = self.plan.faults.iter().all(|it| it.at.ns() <= heal);
         if let Some(asked_for) = self.clients.asks_for(self.now) {
             verify!(self: progress.check(since.min(asked_for)));
-            // A later fault may stop the writes again.
-            let heal = self.now - since;
-            if self.plan.faults.iter().all(|it| it.at.ns() <= heal) {
+            if is_final {
                 let interval_ns = self.plan.workload.interval.ns();
                 verify!(self: progress.goes_on(since, interval_ns));
             }
@@ -207,13 +208,15 @@ impl Simulation {
             self.verify("membership_converges", agree);
         }
         if self.now.is_multiple_of(GOSSIP_INTERVAL_NS) {
-            let work = outlier.is_none().then(|| self.placement_work()).flatten();
-            verify!(self: placement_settles.check(self.now, work));
+            let stable = outlier.is_none().then(|| self.placement_work()).flatten();
+            let is_settled = is_final && stable == Some(None) && self.is_network_fast();
+            self.checkers.services_recover.set_settled(is_settled);
+            verify!(self: placement_settles.check(self.now, stable.flatten()));
         }
     }
 
-    /// The unfinished placement work, if a quorum of honest nodes runs and all follow the log.
-    fn placement_work(&mut self) -> Option<placement_settles::Work> {
+    /// The result of `work_left`, if a quorum of honest nodes runs and all follow the log.
+    fn placement_work(&mut self) -> Option<Option<placement_settles::Work>> {
         let leader = self.hosts[self.leader()?].view()?;
         let running: Vec<_> = self.hosts.iter().filter_map(Host::view).collect();
         let last = &mut self.checkers.placement_settles.commit;
@@ -223,7 +226,7 @@ impl Simulation {
         let has_quorum = self.checkers.progress.core.has_quorum()
             || self.core_of(0..self.hosts.len()).has_quorum();
         let can_settle = has_quorum && !self.had_hostile_peer && running.iter().all(follows);
-        can_settle.then(|| placement_settles::work_left(&leader, &running))?
+        can_settle.then(|| placement_settles::work_left(&leader, &running))
     }
 
     /// The first process whose alive members differ from `truth`, and those members.

@@ -15,6 +15,7 @@ use quorate_core::seed::Random;
 
 use super::Simulation;
 use super::clients::{pause, register_of};
+use crate::checkers::services_recover::Service;
 use crate::engine::Due;
 use crate::marks::Mark;
 
@@ -95,6 +96,8 @@ impl Simulation {
             let least = self.checkers.reads_are_linearizable.begins(register);
             let ticket = all[reader].ask(reader, register, least);
             let key = register_of(register);
+            let service = Service::Reads(self.hosts[host].id);
+            verify!(self: services_recover.attempt(service, self.now));
             self.command(host, ticket, Command::ReadLatest { key });
         }
         // An immediate reply may already have scheduled the next turn.
@@ -120,6 +123,16 @@ impl Simulation {
         let Some(asked) = readers.find_map(|it| it.open.remove(&ticket)) else {
             return false;
         };
+        // Only the leader confirms reads at the first feature level.
+        if let Ok(_)
+        | Err(Refusal::NotConfirmed {
+            why: Unconfirmed::Level,
+            ..
+        }) = answer
+        {
+            let service = Service::Reads(self.hosts[host].id);
+            self.checkers.services_recover.succeeded(service);
+        }
         let next = match answer {
             Ok(Answer::Register(register)) => {
                 self.on_register(&asked, register.as_ref());

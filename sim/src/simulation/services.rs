@@ -1,8 +1,8 @@
 //! The transaction and session workloads: transfers between the hosts' accounts, and session
 //! clients that increment a counter.
 //!
-//! * I1: a host steps the production state machines, sends their messages over existing
-//!   connections, and proposes their commands through its node.
+//! * I1: a host steps the production state machines, sends their messages, and proposes their
+//!   commands through its node.
 //! * I2: an account lives on a separate disk that survives every fault, because the protocol is
 //!   under test and not the host's storage.
 
@@ -27,6 +27,7 @@ use super::clients::pause;
 use super::host::Host;
 use super::host_mutants::HostFault;
 use super::{NEVER, Simulation, proposal};
+use crate::checkers::services_recover::Service;
 use crate::engine::{Due, ProcessDue, Queue};
 use crate::margins::{SESSIONS_BEGIN, TRANSACTIONS_MARGIN};
 use crate::marks::Mark;
@@ -41,6 +42,8 @@ const RETRY_TIMEOUT_NS: core::ops::RangeInclusive<u64> = 300_000_000..=3_000_000
 /// How long a slow host takes to prepare or finish: often longer than a coordinator waits before it
 /// retransmits.
 const SLOW_WORK_NS: core::ops::RangeInclusive<u64> = 0..=800_000_000;
+/// A host without a connection is dialled at most this often, as by the shipped runtime.
+const DIAL_AGAIN_NS: u64 = 1_000_000_000;
 /// Transfers from this number on are those of hostile peers, who may move money that is not there.
 pub(super) const FORGED_TRANSFERS: u64 = 1 << 63;
 
@@ -79,6 +82,8 @@ pub(super) struct ProcessServices {
     inputs: VecDeque<Input>,
     slow_work: BTreeMap<u64, (TransactionId, Work)>,
     armed: u64,
+    /// When it last dialled each host.
+    dialed: BTreeMap<usize, u64>,
 }
 
 impl Hash for ProcessServices {
@@ -200,6 +205,7 @@ impl Simulation {
             inputs: VecDeque::new(),
             slow_work: BTreeMap::new(),
             armed: NEVER,
+            dialed: BTreeMap::new(),
         }));
         self.push_for(index, self.now, ProcessDue::Transfer);
         let recovered = transaction::Input::Recovered(prepared);
@@ -287,7 +293,7 @@ impl Simulation {
         self.command(index, ticket, proposal(command));
     }
 
-    /// Sends a message to the machines of another host. It may be lost; the machines retry.
+    /// Sends a message to the machines of another host, or else dials it. The machines retry.
     pub(super) fn send_service(&mut self, index: usize, other: usize, message: &Message) {
         if let Some(process) = &mut self.hosts[index].process
             && let Some(traffic) = process.sessions.get_mut(other)
@@ -302,8 +308,25 @@ impl Simulation {
             };
             let message = Outgoing::Service { body };
             let _repeated_later = traffic.session.submit(now, priority, message);
+        } else {
+            self.dial_for_service(index, other);
         }
         self.flush_to(index, other);
+    }
+
+    /// Dials a live member, unless that was done a moment ago.
+    fn dial_for_service(&mut self, index: usize, other: usize) -> Option<()> {
+        let (now, node) = (self.now, self.hosts.get(other)?.id);
+        let address = self.hosts[index].view()?.membership().live_address(node)?;
+        let dialed = &mut self.services_of(index)?.dialed;
+        let is_due = dialed
+            .get(&other)
+            .is_none_or(|at| now >= at + DIAL_AGAIN_NS);
+        if is_due && other != index {
+            dialed.insert(other, now);
+            self.dial_host(index, other, Some(address));
+        }
+        Some(())
     }
 
     pub(super) fn arm_services(&mut self, index: usize) -> Option<()> {
@@ -347,7 +370,7 @@ impl Simulation {
                     self.propose_for(index, control::Command::Transactions(command));
                 }
                 transaction::Output::Reply { ticket, outcome } => {
-                    self.on_transfer_ended(ticket.0, &outcome);
+                    self.on_transfer_ended(index, ticket.0, &outcome);
                 }
                 transaction::Output::Prepare {
                     transaction,
@@ -437,6 +460,8 @@ impl Simulation {
             ticket: Ticket(transfer),
             operations: operations.collect(),
         };
+        let service = Service::Transactions(self.hosts[index].id);
+        verify!(self: services_recover.attempt(service, self.now));
         self.step_transactions(index, begin);
     }
 
@@ -485,7 +510,15 @@ impl Simulation {
         }
     }
 
-    fn on_transfer_ended(&mut self, transfer: u64, outcome: &Outcome) {
+    fn on_transfer_ended(&mut self, index: usize, transfer: u64, outcome: &Outcome) {
+        if let Outcome::Committed
+        | Outcome::Aborted {
+            why: transaction::Abort::Refused { .. },
+        } = outcome
+        {
+            let service = Service::Transactions(self.hosts[index].id);
+            self.checkers.services_recover.succeeded(service);
+        }
         match outcome {
             Outcome::Committed => self.marks.hit(Mark::TransactionCommitted),
             Outcome::Aborted { why } if *why == transaction::Abort::Resolved => {
@@ -831,6 +864,11 @@ impl Simulation {
         state.answers.clear();
         let (session, &Connection { host, holder, .. }) = (state.session?, state.at.as_ref()?);
         self.checkers.sessions_go_on.asked(client, self.now);
+        let service = match request {
+            Request::Save { .. } => Service::Saves(client),
+            Request::Open | Request::Resume | Request::End => Service::Resumes(client),
+        };
+        verify!(self: services_recover.attempt(service, self.now));
         let ask = sessions::Ask {
             session,
             holder,
@@ -891,6 +929,8 @@ impl Simulation {
         match answer {
             sessions::Answer::Held(record) => {
                 verify!(self: sessions_go_on.resumed(client, record.holder, record.sequence));
+                let service = Service::Resumes(client);
+                self.checkers.services_recover.succeeded(service);
                 let is_saved = *record.state == record.sequence.to_le_bytes();
                 if !is_saved && record.sequence > 0 && !self.had_hostile_peer {
                     let what = format!("client {client} resumes with the state of another request");
@@ -907,6 +947,8 @@ impl Simulation {
                 record.save(request, &bytes(request), &bytes(reply));
                 verify!(self: sessions_go_on.saved_for(client, at.holder));
                 self.services.sessions_saved += 1;
+                let service = Service::Saves(client);
+                self.checkers.services_recover.succeeded(service);
                 self.on_session_reply(client, request, reply);
             }
             sessions::Answer::Lost => {
