@@ -2,6 +2,7 @@
 //! and routes each statement to a node that has its table.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -375,8 +376,8 @@ impl Database {
         ask: &Ask,
         until: Instant,
     ) -> Result<Answer, SqlError> {
-        self.entry(table).await?;
-        persist(until, || async move {
+        persist(until, SqlError::late_read, || async move {
+            self.entry(table).await?;
             let node = self.manager.route_query(sql, MessagePriority::Normal).await;
             let (node, asked) = (node.map_err(SqlError::elsewhere)?, Instant::now());
             let answer = self.ask(node, ask, ASK).await;
@@ -429,7 +430,7 @@ impl Database {
         until: Instant,
     ) -> Result<(), SqlError> {
         let id = random().cast_signed();
-        persist(until, || async move {
+        persist(until, SqlError::late_change, || async move {
             let mut parts = Vec::new();
             for (table, steps) in steps {
                 parts.push(self.part(table, id, steps).await?);
@@ -506,9 +507,12 @@ impl Database {
 
     /// Each table with its owner, its epoch and its copies. The read is linearizable, because
     /// operators rely on it before they remove a node.
-    pub(crate) async fn placement(&self) -> Result<Answer, SqlError> {
-        let tables = self.catalog.read(|it| it.tables.clone()).await;
-        let tables = tables.map_err(SqlError::elsewhere)?;
+    pub(crate) async fn placement(&self, until: Instant) -> Result<Answer, SqlError> {
+        let read = || async {
+            let tables = self.catalog.read(|it| it.tables.clone()).await;
+            tables.map_err(SqlError::elsewhere)
+        };
+        let tables = persist(until, SqlError::late_read, read).await?;
         let row = |(name, table): (String, Table)| {
             let state = self.manager.role(&table.role).state().unwrap_or_default();
             let owner = state.holder.map_or("-".into(), |it| it.node.to_string());
@@ -585,22 +589,22 @@ fn parameter_types(sql: &str, columns: &[Column], count: usize) -> Vec<Option<St
 }
 
 /// Tries until it works or fails for good, with longer and longer pauses of random length.
-async fn persist<T, F>(until: Instant, attempt: impl Fn() -> F) -> Result<T, SqlError>
+async fn persist<T, F>(
+    until: Instant,
+    late: fn(&dyn Display) -> SqlError,
+    attempt: impl Fn() -> F,
+) -> Result<T, SqlError>
 where
     F: Future<Output = Result<T, SqlError>>,
 {
-    let late = |why: &dyn std::fmt::Display| {
-        let message = format!("too late; a change may take effect yet: {why}");
-        SqlError::new("08007", message)
-    };
-    let mut pause_ms = 1;
+    let (mut pause_ms, mut why) = (1, "the other nodes do not answer".to_owned());
     loop {
         match timeout_at(until, attempt()).await {
             Ok(Err(error)) if !error.is_transient() => return Err(error),
-            Ok(Err(error)) if Instant::now() >= until => return Err(late(&error)),
-            Ok(Err(_transient)) => {}
+            Ok(Err(transient)) if Instant::now() >= until => return Err(late(&transient)),
+            Ok(Err(transient)) => why = transient.to_string(),
             Ok(Ok(done)) => return Ok(done),
-            Err(elapsed) => return Err(late(&elapsed)),
+            Err(_elapsed) => return Err(late(&why)),
         }
         pause_ms = (pause_ms * 2).min(PAUSE_MAX_MS);
         sleep(Duration::from_millis(random() % pause_ms + 1)).await;

@@ -95,6 +95,22 @@ impl SqlError {
         SqlError::new(ELSEWHERE, why)
     }
 
+    /// The time of a statement that changes nothing is over.
+    pub(crate) fn late_read(why: &dyn fmt::Display) -> SqlError {
+        SqlError::new(
+            "08006",
+            format!("no answer within statement_timeout: {why}"),
+        )
+    }
+
+    /// The same for a change.
+    pub(crate) fn late_change(why: &dyn fmt::Display) -> SqlError {
+        SqlError::new(
+            "08007",
+            format!("too late; a change may take effect yet: {why}"),
+        )
+    }
+
     pub(crate) fn unsupported(what: impl fmt::Display) -> SqlError {
         SqlError::new("0A000", what)
     }

@@ -374,7 +374,9 @@ impl Session {
                 }
                 command("DROP TABLE")
             }
-            Parsed::ShowTables { .. } => self.database.placement().await.map(Done::Rows),
+            Parsed::ShowTables { .. } => {
+                self.database.placement(self.until()).await.map(Done::Rows)
+            }
             Parsed::ShowVariable { variable } => self.show(&name_of(&variable)).await,
             Parsed::Execute {
                 name: Some(name),
@@ -529,8 +531,11 @@ impl Session {
     }
 
     async fn change_catalog(&self, change: Change) -> Result<(), SqlError> {
-        let changed = self.database.catalog.apply(change).await;
-        changed.map_err(|error| SqlError::new("08007", error))?
+        match timeout_at(self.until(), self.database.catalog.apply(change)).await {
+            Ok(Ok(changed)) => changed,
+            Ok(Err(error)) if !error.may_have_happened() => Err(SqlError::elsewhere(error)),
+            Ok(Err(_)) | Err(_) => Err(SqlError::late_change(&"the cluster has not confirmed it")),
+        }
     }
 
     /// The next rows of a cursor. Its position is saved before the client gets them.
