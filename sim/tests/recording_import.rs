@@ -276,6 +276,7 @@ fn replay_view_and_why_accept_recordings() {
     let (_, recorded_boots, directory) = recorded("verbs", |_| 0);
     let all = directory.display().to_string();
     assert!(stderr(&sim(&["diff", &all, &all])).contains("takes no recordings"));
+    assert!(stderr(&sim(&["shrink", &all])).contains("takes no recordings"));
     let whole = sim(&["replay", &all]);
     assert_eq!(whole.status.code(), Some(0), "{whole:?}");
     let printed = text(&whole);

@@ -125,6 +125,10 @@ fn default_output(plan: &Path) -> PathBuf {
 }
 
 pub(super) fn shrink(args: &Shrink, json: bool) -> VerbResult {
+    let name = args.plan.to_string_lossy();
+    if !ResolvedInput::is_built_in(&name) && is_recording_path(&args.plan) {
+        return Err("`shrink` takes no recordings; use `replay`, `why` or `view` for them".into());
+    }
     let plan = find_file_first(&args.plan, args.seed)?;
     let config = shrink::ShrinkConfig {
         retime: args.retime.max(1),
