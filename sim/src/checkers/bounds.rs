@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_core::id::NodeId;
 use quorate_core::node::ValidConfig;
-use quorate_core::{gossip, membership, raft};
+use quorate_core::{gossip, membership, raft, transport};
 
 use super::{
     Checkers, core_goes_on, crash_is_noticed, cut_is_seen, leader_is_kept, leader_steps_down,
@@ -86,7 +86,10 @@ impl Checkers {
         checkers.core_goes_on.extra_ns = elections + pauses;
         checkers.hostile_peer.extra_ns = pauses;
         checkers.placement_settles.extra_ns = elections;
-        checkers.services_recover.extra_ns = elections;
+        // A half-open connection outlasts the heal, until it times out.
+        let idle = most(|it| ns(it.transport.idle_timeout));
+        let idle = idle.saturating_sub(ns(transport::Config::LAN.idle_timeout));
+        checkers.services_recover.extra_ns = elections + idle;
         let bound = witnesses_transfer_leadership::BOUND_NS;
         checkers.witnesses_transfer_leadership.extra_ns =
             extra(bound, &|it| bound + 4 * timeout(it));
