@@ -36,7 +36,7 @@ pub enum Verdict {
     Fit,
     /// It joined recently and is in its slow start, so it gets only part of its share.
     Warming,
-    /// Membership suspects that it is dead.
+    /// Membership suspects that it is dead, or this node has no route to it.
     Suspected,
     /// It has failed too often in a row.
     Ejected,

@@ -37,7 +37,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
@@ -65,7 +65,8 @@ pub struct Target {
     pub address: SocketAddr,
     /// Its failure domain.
     pub zone: Option<Zone>,
-    /// Membership suspects it: it gets requests only if no other node fits.
+    /// Membership suspects it, or this node has no route to it: it gets requests only if no other
+    /// node fits.
     pub suspected: bool,
     /// The control log marks it as drained.
     pub is_drained: bool,
@@ -176,6 +177,8 @@ impl Snapshot {
 pub enum Input {
     /// Anything about one node: its membership or its offer.
     Node(NodeId),
+    /// Whether this node has no route to that one.
+    WithoutRoute(NodeId, bool),
     /// The roles, their holders, the drains, or the strategy.
     Control,
 }
@@ -190,6 +193,7 @@ pub struct Balance {
     changes: BTreeMap<NodeId, Option<Target>>,
     /// A new snapshot must be published.
     is_changed: bool,
+    without_route: BTreeSet<NodeId>,
     /// The roles of the configuration, which the control log knows only from their first grant on.
     configured: Vec<RoleName>,
     /// Shared by all targets that have published no offer.
@@ -204,6 +208,7 @@ impl Balance {
             table: Arc::default(),
             changes: BTreeMap::new(),
             is_changed: true,
+            without_route: BTreeSet::new(),
             configured,
             default_offer: Arc::default(),
         };
@@ -216,6 +221,13 @@ impl Balance {
     pub fn step(&mut self, input: Input, cluster: &Cluster<'_>) {
         match input {
             Input::Node(node) => self.on_node(node, cluster),
+            Input::WithoutRoute(node, is_so) => {
+                match is_so {
+                    true => self.without_route.insert(node),
+                    false => self.without_route.remove(&node),
+                };
+                self.on_node(node, cluster);
+            }
             Input::Control => self.on_control(cluster),
         }
     }
@@ -251,7 +263,7 @@ impl Balance {
             peer,
             address: member.address,
             zone: member.zone,
-            suspected: member.state == State::Suspect,
+            suspected: member.state == State::Suspect || self.without_route.contains(&node),
             is_drained: cluster.is_draining(peer),
             offer: match cluster.published(peer, OFFER_KEY) {
                 Some(bytes) => Arc::new(Offer::decode(bytes)),

@@ -191,6 +191,8 @@ pub enum Output {
     Status(PartitionStatus),
     /// The state of a link changed.
     Link(LinkHealth),
+    /// The member has entered or left [`Health::without_route`].
+    WithoutRoute(NodeId, bool),
     /// The messages of the hosts take another route to a member.
     Route {
         /// The member that the route leads to.
@@ -259,6 +261,8 @@ pub struct Health {
     unconfirmed_dead: BTreeSet<NodeId>,
     /// The list as published last.
     published: BTreeSet<NodeId>,
+    /// The unreachable members that no relay connects either.
+    without_route: BTreeSet<NodeId>,
     /// The boots of the members that joined last.
     boots: IdMap<NodeId, u64>,
     /// The lists of other members that are not empty.
@@ -328,6 +332,7 @@ impl Health {
             dial_timer: Timer::default(),
             unconfirmed_dead: BTreeSet::new(),
             published: BTreeSet::new(),
+            without_route: BTreeSet::new(),
             boots: IdMap::default(),
             lists: BTreeMap::new(),
             former_cuts: BTreeMap::new(),
@@ -447,6 +452,12 @@ impl Health {
     #[must_use]
     pub fn unreachable(&self) -> &BTreeSet<NodeId> {
         &self.unreachable
+    }
+
+    /// The live members that this node reaches neither directly nor through a relay.
+    #[must_use]
+    pub fn without_route(&self) -> &BTreeSet<NodeId> {
+        &self.without_route
     }
 
     /// The health of the link to each peer that this node has measured.
@@ -849,6 +860,7 @@ impl Health {
             self.ask_relay_again(cx, node, relay);
         }
         self.publish_list(cx);
+        self.report_without_route(cx);
         self.dial_again(cx);
         if self.monitor_timer.fire(cx.now) {
             self.forget_lost_that_left(cx.cluster);
@@ -873,6 +885,17 @@ impl Health {
         self.published = list().copied().collect();
         self.stats.unreachable_lists_published += 1;
         cx.out.push(Output::Publish(encode(&self.published)));
+    }
+
+    fn report_without_route(&mut self, cx: &mut Context) {
+        let found = (self.unreachable.iter()).filter(|node| self.monitor.relay(**node).is_none());
+        if !found.clone().eq(&self.without_route) {
+            let found: BTreeSet<NodeId> = found.copied().collect();
+            let changed = found.symmetric_difference(&self.without_route);
+            cx.out
+                .extend(changed.map(|node| Output::WithoutRoute(*node, found.contains(node))));
+            self.without_route = found;
+        }
     }
 
     /// Dials unreachable members again. A round of probes would do the same, but takes a second for

@@ -467,6 +467,9 @@ impl Node {
             Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
             Output::Status(status) => self.notify(Notice::Partition(status)),
             Output::Link(link) => self.notify(Notice::Link(link)),
+            Output::WithoutRoute(node, is_so) => {
+                next.push(Work::Balance(balance::Input::WithoutRoute(node, is_so)));
+            }
             Output::Route { node, relay } => self.notify(Notice::Route { node, relay }),
         }
     }

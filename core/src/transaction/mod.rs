@@ -108,6 +108,12 @@ pub enum Abort {
         /// The participant that died or left.
         node: NodeId,
     },
+    /// A participant is alive, but this node has no route to it. No participant was asked.
+    #[error("this node reaches {node} neither directly nor through a relay")]
+    Unreachable {
+        /// That participant.
+        node: NodeId,
+    },
     /// A participant has not voted in time.
     #[error("{node} has not voted in time")]
     Late {

@@ -39,9 +39,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [busy](Self::report_busy) gets only urgent queries. This node learns that from replies to
     /// [`request_to`](Self::request_to); without those, `priority` has no effect.
     ///
-    /// The query does not count as in flight on the chosen node. To have it counted, pass the
-    /// result of [`request_for`](Self::request_for) to [`pick`](Self::pick). Dropping the future
-    /// changes nothing.
+    /// The query does not count as in flight on the chosen node, and the router does not learn if
+    /// it fails. For that, pass the result of [`request_for`](Self::request_for) to
+    /// [`pick`](Self::pick). Dropping the future changes nothing.
     ///
     /// # Errors
     /// As [`pick`](Self::pick). [`Error::NoQuorum`] when a role is vacant for lack of a quorum.
@@ -69,7 +69,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         self.inner.analyser.analyse(sql)
     }
 
-    /// Chooses the node for a request without counting the request as in flight.
+    /// Chooses the node for a request without counting the request as in flight. The router does
+    /// not learn how the request ends, so only [`pick`](Self::pick) avoids a node that fails.
     ///
     /// # Errors
     /// As [`pick`](Self::pick).

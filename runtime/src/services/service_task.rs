@@ -18,7 +18,7 @@ use quorate_core::node::{Answer, Command};
 use quorate_core::payload::Payload;
 use quorate_core::sessions::{self, Sessions};
 use quorate_core::time::{Deadline, Time};
-use quorate_core::transaction::{self, Transactions};
+use quorate_core::transaction::{self, Abort, Transactions};
 use quorate_core::transport::Priority;
 use quorate_core::wire::codec;
 
@@ -248,8 +248,7 @@ impl<S: Runtime> Task<S> {
                 self.step_sessions(sessions::Input::Abandoned { ticket });
             }
             ServiceEvent::Begin { operations, answer } => {
-                if let Some(node) = self.gone(&operations) {
-                    let why = transaction::Abort::Gone { node };
+                if let Some(why) = self.abort_at_once(&operations) {
                     let _caller_gone = answer.try_send(transaction::Outcome::Aborted { why });
                     return;
                 }
@@ -292,12 +291,18 @@ impl<S: Runtime> Task<S> {
         })
     }
 
-    /// Returns a participant that has died since the caller checked. The state machine has already
-    /// received its `Gone`, and gets no second one.
-    fn gone(&self, operations: &BTreeMap<Peer, Vec<Payload>>) -> Option<NodeId> {
+    /// Why a transaction must not begin. A participant may have died since the caller checked: the
+    /// state machine has already received its `Gone`, and gets no second one.
+    fn abort_at_once(&mut self, operations: &BTreeMap<Peer, Vec<Payload>>) -> Option<Abort> {
         let view = self.context.published.view()?;
-        let gone = operations.keys().find(|peer| !view.is_live(**peer));
-        gone.map(|peer| peer.node)
+        if let Some(&Peer { node, .. }) = operations.keys().find(|peer| !view.is_live(**peer)) {
+            return Some(Abort::Gone { node });
+        }
+        // The other participants would hold their locks until its vote times out.
+        let mut nodes = operations.keys().map(|peer| peer.node);
+        let node = nodes.find(|node| view.without_route.contains(node))?;
+        self.dial(node);
+        Some(Abort::Unreachable { node })
     }
 
     fn on_transaction_message(&mut self, from: NodeId, message: transaction::Message) {
@@ -471,8 +476,12 @@ impl<S: Runtime> Task<S> {
                 true => peer.send_service_once(body),
                 false => peer.send_service(priority, body),
             };
-            return;
+        } else {
+            self.dial(to);
         }
+    }
+
+    fn dial(&mut self, to: NodeId) {
         let now = self.context.runtime.now();
         let is_dialled = |at: &Time| now < *at + DIAL_AGAIN;
         if self.dialled.get(&to).is_some_and(is_dialled) {

@@ -1,9 +1,11 @@
 //! The routing table that a node published last shows its member list and its control state. A
 //! change that the table misses would send requests to a dead node or to a former primary.
 
+use std::collections::BTreeSet;
+
 use quorate_core::balance::Snapshot;
 use quorate_core::control;
-use quorate_core::id::Peer;
+use quorate_core::id::{NodeId, Peer};
 use quorate_core::membership::{Member, State};
 
 use super::Verdict;
@@ -16,6 +18,7 @@ pub fn check(
     me: Peer,
     routes: &Snapshot,
     members: impl Iterator<Item = Member>,
+    without_route: &BTreeSet<NodeId>,
     state: &control::State,
 ) -> Verdict {
     let mut targets = routes.targets().iter().map(|it| {
@@ -29,7 +32,7 @@ pub fn check(
             false => continue,
         };
         let is_drained = state.placement().is_draining(peer);
-        let is_suspected = member.state == State::Suspect;
+        let is_suspected = member.state == State::Suspect || without_route.contains(&member.node);
         let expected = (peer, member.address, &member.zone, is_suspected, is_drained);
         let found = targets.next();
         must!(
@@ -53,7 +56,7 @@ pub fn check(
 #[cfg(test)]
 mod tests {
     use quorate_core::balance::{Holders, Target};
-    use quorate_core::id::{Incarnation, NodeId};
+    use quorate_core::id::Incarnation;
     use quorate_core::level::LevelRange;
 
     use super::*;
@@ -74,9 +77,18 @@ mod tests {
         let targets = members(State::Alive).map(|it| Target::new(it.peer(), it.address));
         let (me, state) = (targets[0].peer, control::State::default());
         let routes = Snapshot::new(targets.into(), Holders::new(), Default::default());
-        let checked = |second| check(me, &routes, members(second).into_iter(), &state);
-        assert_eq!(checked(State::Alive), Ok(()));
-        assert!(checked(State::Suspect).is_err());
-        assert!(checked(State::Dead).is_err());
+        let checked = |second, without_route| {
+            check(
+                me,
+                &routes,
+                members(second).into_iter(),
+                &without_route,
+                &state,
+            )
+        };
+        assert_eq!(checked(State::Alive, [].into()), Ok(()));
+        assert!(checked(State::Alive, [NodeId(2)].into()).is_err());
+        assert!(checked(State::Suspect, [].into()).is_err());
+        assert!(checked(State::Dead, [].into()).is_err());
     }
 }

@@ -164,7 +164,8 @@ impl Simulation {
         let process = self.hosts[index].process.as_ref().filter(|it| it.started)?;
         let view = process.node.view();
         let (members, state) = (view.membership().members(), view.control().state());
-        verify!(self: routes_are_current::check(view.me(), &process.routes, members, state));
+        let (routes, without_route) = (&process.routes, view.health().without_route());
+        verify!(self: routes_are_current::check(view.me(), routes, members, without_route, state));
         Some(())
     }
 

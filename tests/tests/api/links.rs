@@ -25,7 +25,7 @@ async fn start<S: Runtime>(builder: Builder<S>) -> ClusterNetworkManager<S> {
 }
 
 /// Waits until the link with `peer` is as `wanted`.
-async fn link<S: Runtime>(
+pub(super) async fn link<S: Runtime>(
     node: &ClusterNetworkManager<S>,
     peer: u64,
     wanted: impl Fn(&LinkHealth) -> bool + Send + Sync,

@@ -10,14 +10,17 @@ use async_channel::{Receiver, Sender};
 use futures_lite::future::poll_once;
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    Abort, ClusterNetworkManager, NodeId, Participant, Payload, Refusal, Restart, RestartMethod,
-    TransactionId, TransactionOutcome, Vote,
+    Abort, ClusterNetworkManager, LinkState, NodeId, Participant, Payload, Refusal, Request,
+    Restart, RestartMethod, TransactionId, TransactionOutcome, Vote,
 };
 use quorate_tests::bank::Bank;
+use quorate_tests::broken_link::BrokenLink;
 use quorate_tests::cluster::{
     TIMEOUT, TestCluster, leader, members, wait_for_status, with_timeout,
 };
 use quorate_tokio::TokioRuntime;
+
+use crate::links::link;
 
 on_both_runtimes!(
     start_without_the_participant_confirms_no_commit,
@@ -35,6 +38,31 @@ on_both_runtimes!(
 );
 
 type Node<S> = ClusterNetworkManager<S>;
+
+/// n1 and n3 are both connected to n2, but no node can dial them. So n2 cannot relay for them.
+#[tokio::test]
+async fn live_node_without_a_route_gets_no_requests_and_no_locks_wait_for_it() {
+    type S = BrokenLink<TokioRuntime>;
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let banks = [1, 2, 3].map(|node| Bank::open(&test_cluster.home(node)));
+    let first = node_of::<S>(&test_cluster, 1, &banks[0]).await;
+    let third = node_of::<S>(&test_cluster, 3, &banks[2]).await;
+    let _cuts = [&first, &third].map(|it| S::cut(it.local_addr().expect("it listens")));
+    let second = node_of::<S>(&test_cluster, 2, &banks[1]).await;
+    for end in [&first, &third] {
+        let joined = end.join_cluster(Vec::from_iter(second.local_addr())).await;
+        joined.expect("a member answered");
+    }
+    link(&first, 3, |it| it.state == LinkState::Bad).await;
+    let mut routes = (0..100).map(|_| first.route(&Request::default()).expect("two are fit"));
+    assert!(routes.all(|node| node != NodeId(3)));
+    banks[1].deposit("bob", 1);
+    let why = Abort::Unreachable { node: NodeId(3) };
+    let ended = transact(&first, &[(2, "bob -1"), (3, "carol 1")]).await;
+    assert_eq!(ended, TransactionOutcome::Aborted { why });
+    assert_eq!(banks[1].open_transactions(), 0);
+}
 
 async fn started<S: Runtime>(
     test_cluster: &TestCluster,
