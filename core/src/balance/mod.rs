@@ -177,8 +177,13 @@ impl Snapshot {
 pub enum Input {
     /// Anything about one node: its membership or its offer.
     Node(NodeId),
-    /// Whether this node has no route to that one.
-    WithoutRoute(NodeId, bool),
+    /// This node has lost its last route to a member, or has one again.
+    Reachability {
+        /// The member.
+        node: NodeId,
+        /// Whether it is connected directly or through a relay.
+        has_route: bool,
+    },
     /// The roles, their holders, the drains, or the strategy.
     Control,
 }
@@ -221,10 +226,10 @@ impl Balance {
     pub fn step(&mut self, input: Input, cluster: &Cluster<'_>) {
         match input {
             Input::Node(node) => self.on_node(node, cluster),
-            Input::WithoutRoute(node, is_so) => {
-                match is_so {
-                    true => self.without_route.insert(node),
-                    false => self.without_route.remove(&node),
+            Input::Reachability { node, has_route } => {
+                match has_route {
+                    true => self.without_route.remove(&node),
+                    false => self.without_route.insert(node),
                 };
                 self.on_node(node, cluster);
             }

@@ -191,8 +191,13 @@ pub enum Output {
     Status(PartitionStatus),
     /// The state of a link changed.
     Link(LinkHealth),
-    /// The member has entered or left [`Health::without_route`].
-    WithoutRoute(NodeId, bool),
+    /// A member has entered or left [`Health::without_route`].
+    Reachability {
+        /// The member.
+        node: NodeId,
+        /// False if it has entered.
+        has_route: bool,
+    },
     /// The messages of the hosts take another route to a member.
     Route {
         /// The member that the route leads to.
@@ -891,9 +896,10 @@ impl Health {
         let found = (self.unreachable.iter()).filter(|node| self.monitor.relay(**node).is_none());
         if !found.clone().eq(&self.without_route) {
             let found: BTreeSet<NodeId> = found.copied().collect();
-            let changed = found.symmetric_difference(&self.without_route);
-            cx.out
-                .extend(changed.map(|node| Output::WithoutRoute(*node, found.contains(node))));
+            for &node in found.symmetric_difference(&self.without_route) {
+                let has_route = !found.contains(&node);
+                cx.out.push(Output::Reachability { node, has_route });
+            }
             self.without_route = found;
         }
     }

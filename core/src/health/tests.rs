@@ -105,8 +105,8 @@ impl Scenario {
                 Output::Link(link) => self.changed.push((link.node, link.state)),
                 Output::Route { node, relay } => self.routes.push((node, relay)),
                 Output::CloseRelayed(node) => self.left.push(node),
-                Output::WithoutRoute(node, is_so) => {
-                    assert_eq!(self.health.without_route().contains(&node), is_so);
+                Output::Reachability { node, has_route } => {
+                    assert_ne!(self.health.without_route().contains(&node), has_route);
                 }
             }
         }

@@ -384,6 +384,10 @@ impl Node {
         if is_gone || matches!(event, MemberEvent::Joined(_)) {
             next.push(Work::Health(health::Input::Member(event.clone())));
             next.push(Work::Gossip(gossip::Input::Member(event)));
+            // Health forgets the route to a node that leaves, but the connection may stay open.
+            if !is_gone && let relay @ Some(_) = self.links.relay(node) {
+                next.push(Work::Health(health::Input::Detour { node, relay }));
+            }
         }
         next.push(Work::Placement(match has_died {
             true => placement::Input::Died(node),
@@ -467,8 +471,11 @@ impl Node {
             Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
             Output::Status(status) => self.notify(Notice::Partition(status)),
             Output::Link(link) => self.notify(Notice::Link(link)),
-            Output::WithoutRoute(node, is_so) => {
-                next.push(Work::Balance(balance::Input::WithoutRoute(node, is_so)));
+            Output::Reachability { node, has_route } => {
+                next.push(Work::Balance(balance::Input::Reachability {
+                    node,
+                    has_route,
+                }));
             }
             Output::Route { node, relay } => self.notify(Notice::Route { node, relay }),
         }

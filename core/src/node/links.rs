@@ -260,6 +260,11 @@ impl Links {
         Some(self.connections(node)?.active?.link)
     }
 
+    /// The member that forwards the connection in use to a node.
+    pub(super) fn relay(&self, node: NodeId) -> Option<NodeId> {
+        Some(self.connections(node)?.active?.relay?.node)
+    }
+
     /// Whether the messages for a node also go over its previous connection (I4).
     #[inline]
     pub(super) fn has_previous(&self, node: NodeId) -> bool {

@@ -146,6 +146,32 @@ async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>
     one.shutdown().await;
 }
 
+/// The relayed connection outlasts the leave, so no new connection shows that there is a route.
+#[tokio::test]
+async fn node_that_joins_again_keeps_its_relayed_route() {
+    type Cut = BrokenLink<TokioRuntime>;
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let one = start(test_cluster.node::<Cut>(1, 3)).await;
+    let two = start(test_cluster.node::<TokioRuntime>(2, 3)).await;
+    let three = start(test_cluster.node::<Cut>(3, 3)).await;
+    let _cuts = [&one, &three].map(|it| Cut::cut(it.local_addr().expect("it listens")));
+    let seeds = Vec::from_iter(two.local_addr());
+    one.join_cluster(seeds.clone()).await.expect("it joins");
+    three.join_cluster(seeds.clone()).await.expect("it joins");
+    let is_relayed = |link: &LinkHealth| link.relay == Some(NodeId(2));
+    link(&one, 3, is_relayed).await;
+    let _applied = three
+        .propose(control::Command::Barrier)
+        .await
+        .expect("a quorum");
+    three.leave().await.expect("two voters are left");
+    members(&one, 2).await;
+    three.join_cluster(seeds).await.expect("it joins");
+    members(&one, 3).await;
+    link(&one, 3, is_relayed).await;
+}
+
 /// Between n1 and n3 bytes take 120 ms, and n2 reaches both at once.
 async fn host_traffic_uses_a_faster_relay_until_it_stops<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
