@@ -19,6 +19,7 @@ use super::hostile;
 use crate::checkers::elected_by_majority::voter_sets;
 use crate::checkers::{Verdict, applied_agree, outbox_bounded, placement_settles};
 use crate::engine::Due;
+use crate::plan::Quality;
 use crate::span::Span;
 
 /// One check reads at most this many member list entries, but at least one whole list.
@@ -164,8 +165,9 @@ impl Simulation {
         let process = self.hosts[index].process.as_ref().filter(|it| it.started)?;
         let view = process.node.view();
         let (members, state) = (view.membership().members(), view.control().state());
-        let (routes, without_route) = (&process.routes, view.health().without_route());
-        verify!(self: routes_are_current::check(view.me(), routes, members, without_route, state));
+        let (routes, mut without_route) = (&process.routes, view.health().without_route().clone());
+        without_route.retain(|node| view.links().all(|(connected, _)| connected != *node));
+        verify!(self: routes_are_current::check(view.me(), routes, members, &without_route, state));
         Some(())
     }
 
@@ -210,7 +212,9 @@ impl Simulation {
         }
         if self.now.is_multiple_of(GOSSIP_INTERVAL_NS) {
             let stable = outlier.is_none().then(|| self.placement_work()).flatten();
-            let is_settled = is_final && stable == Some(None) && self.is_network_fast();
+            let Quality { delay, spike, .. } = self.plan.network;
+            let is_fast = self.is_network_fast() && [delay, spike] == [Span::ZERO; 2];
+            let is_settled = is_final && is_fast && stable == Some(None);
             self.checkers.services_recover.set_settled(is_settled);
             verify!(self: placement_settles.check(self.now, stable.flatten()));
         }
