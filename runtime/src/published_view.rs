@@ -222,7 +222,9 @@ impl PublishedView {
             role_lease_end: node.role_lease_end(),
             is_draining,
             // Cached for up to a second: during a partition it scans all members.
-            is_only_bridge: match same_second.filter(|_| !is_draining) {
+            is_only_bridge: match same_second
+                .filter(|it| !is_draining && it.partition == *health.status())
+            {
                 Some(before) => before.is_only_bridge,
                 None => node.is_only_bridge(),
             },

@@ -95,7 +95,7 @@ impl SqlError {
         SqlError::new(ELSEWHERE, why)
     }
 
-    /// The time of a statement that changes nothing is over.
+    /// A read has exceeded `statement_timeout`.
     pub(crate) fn late_read(why: &dyn fmt::Display) -> SqlError {
         SqlError::new(
             "08006",
@@ -103,7 +103,7 @@ impl SqlError {
         )
     }
 
-    /// The same for a change.
+    /// A change has exceeded `statement_timeout`, and may still take effect.
     pub(crate) fn late_change(why: &dyn fmt::Display) -> SqlError {
         SqlError::new(
             "08007",

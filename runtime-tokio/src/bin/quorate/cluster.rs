@@ -521,11 +521,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             let own = cluster(&itself).await?;
             let sessions = &own["sessions"];
             let has_sessions = sessions["buckets"] != 0 || sessions["backups"].as_u64() > Some(0);
-            // This query is itself an unanswered request.
-            let has_requests = own["unanswered"].as_u64() > Some(1);
-            let has_transactions = !own["transactions"]["unfinished_ms"].is_null();
-            // Requests and transactions that arrive after the drain do not count.
-            let has_work = (has_requests || has_transactions) && own["drained"] != true;
+            // The node waits for the requests, transactions and replies from before the drain.
+            let has_work = own["drained"] != true;
             let cluster = cluster(&client).await?;
             let is_busy =
                 |it: &Value| it["node"] == drained.0 && (it["leads"] == true || holds_roles(it));
@@ -623,8 +620,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     )))
 }
 
-/// Why the quorum may depend on the node with the page `own` as a relay. That node can judge a cut
-/// only once it reports a partition, but the ends of the cut link use it long before.
+/// Returns why a node must stay up as a relay; `own` is its status page. The node can judge that
+/// only once it reports a partition, but voters relay through it seconds earlier.
 async fn needed_as_bridge(target: &Target, own: &Value, members: &[Member]) -> Option<String> {
     if own["only_bridge"] == true {
         return Some("the other voters reach each other only through it".to_owned());
@@ -640,9 +637,9 @@ async fn needed_as_bridge(target: &Target, own: &Value, members: &[Member]) -> O
             && let Some(other) = members_of(&page).find(is_relayed)
         {
             return Some(format!(
-                "the link between {} and n{} has just broken, and it relays for them. Repeat the \
+                "the link between {} and n{} has just broken, and n{} relays for them. Repeat the \
                  command when `quorate status` reports the partition",
-                member.node, other["node"]
+                member.node, other["node"], own["node"]
             ));
         }
     }
