@@ -611,6 +611,8 @@ impl Node {
             && votes
             && !self.has_confirmed.load(Ordering::SeqCst)
             && let Some(last) = last
+            // A firewall may reject new connections while the cluster's own still work.
+            && last.state != quorate_tokio::State::Alive
             && !self.decided().synchronous.is_empty()
             && self.both_refuse(last.address, primary.server, state).await
         {

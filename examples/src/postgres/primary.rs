@@ -634,8 +634,8 @@ impl Node {
     }
 
     /// Runs `stop`, and meanwhile terminates the WAL senders of dead nodes. An orderly stop would
-    /// wait for each of them until `wal_sender_timeout`, a minute by default. With a `successor`,
-    /// all other standbys count as dead after [`ABSENCE`].
+    /// wait for each of them until `wal_sender_timeout`. With a `successor`, all other standbys
+    /// count as dead after [`ABSENCE`].
     async fn without_dead_standbys(
         &self,
         successor: Option<NodeId>,

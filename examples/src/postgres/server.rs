@@ -43,11 +43,15 @@ const OWN: [&str; 4] = [
     "wal_retrieve_retry_interval",
 ];
 /// Settings that `parameters` may change. They keep enough WAL to rewind most old primaries, and
-/// a standby that is gone for good fills no disk.
+/// a standby that is gone for good fills no disk. With PostgreSQL's own timeouts, a cut link holds
+/// up commits and an orderly stop for a minute, while a relay keeps both nodes alive.
 const DEFAULTS: &str = "wal_keep_size = '256MB'
 max_slot_wal_keep_size = '8GB'
 min_wal_size = '80MB'
 max_wal_size = '1GB'
+wal_sender_timeout = '5s'
+wal_receiver_timeout = '5s'
+wal_receiver_status_interval = '1s'
 # Also for the crash recovery that pg_rewind runs.
 wal_log_hints = on
 ";
@@ -526,6 +530,7 @@ impl Server {
         format!(
             "host={}.{}.quorate hostaddr={} port={} user={USER} dbname=postgres \
              application_name={name} connect_timeout=2 \
+             keepalives_idle=5 keepalives_interval=2 keepalives_count=5 \
              sslmode=verify-full sslcert='{}' sslkey='{}' sslrootcert='{}'",
             server.node,
             self.cluster,
