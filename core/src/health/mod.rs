@@ -191,11 +191,11 @@ pub enum Output {
     Status(PartitionStatus),
     /// The state of a link changed.
     Link(LinkHealth),
-    /// A member has entered or left [`Health::without_route`].
+    /// This node has lost its last route to a member, or that no longer holds.
     Reachability {
         /// The member.
         node: NodeId,
-        /// False if it has entered.
+        /// False while the member is in [`Health::without_route`].
         has_route: bool,
     },
     /// The messages of the hosts take another route to a member.

@@ -307,7 +307,7 @@ fn links(view: &PublishedView) -> Vec<[u64; 4]> {
     let live = BTreeSet::from_iter(live.map(|it| it.node).filter(|it| *it != me));
     let others = (view.links_of_others.iter()).filter(|(from, _)| live.contains(from));
     let others = others.map(|(from, link)| {
-        // A death makes no member publish its links again.
+        // Members do not publish their links again when a node dies.
         let works = link.node == me || live.contains(&link.node);
         let quality = if works { link.quality.into() } else { 0 };
         [from.0, link.node.0, quality, u64::from(link.latency) * 10]

@@ -53,7 +53,9 @@ impl Checker {
     /// Only the attempts in a settled cluster count.
     pub fn set_settled(&mut self, is_settled: bool) {
         self.is_settled = is_settled;
-        self.attempts.retain(|_, _| is_settled);
+        if !is_settled {
+            self.attempts.clear();
+        }
     }
 
     /// A client makes another attempt.

@@ -166,6 +166,7 @@ impl Simulation {
         let view = process.node.view();
         let (members, state) = (view.membership().members(), view.control().state());
         let (routes, mut without_route) = (&process.routes, view.health().without_route().clone());
+        // A connected node has a route, whatever health reports.
         without_route.retain(|node| view.links().all(|(connected, _)| connected != *node));
         verify!(self: routes_are_current::check(view.me(), routes, members, &without_route, state));
         Some(())
@@ -220,7 +221,8 @@ impl Simulation {
         }
     }
 
-    /// The result of `work_left`, if a quorum of honest nodes runs and all follow the log.
+    /// The unfinished placement work; `Some(None)` if there is none. `None` unless a quorum of
+    /// honest nodes runs and all follow the log.
     fn placement_work(&mut self) -> Option<Option<placement_settles::Work>> {
         let leader = self.hosts[self.leader()?].view()?;
         let running: Vec<_> = self.hosts.iter().filter_map(Host::view).collect();

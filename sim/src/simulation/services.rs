@@ -42,7 +42,7 @@ const RETRY_TIMEOUT_NS: core::ops::RangeInclusive<u64> = 300_000_000..=3_000_000
 /// How long a slow host takes to prepare or finish: often longer than a coordinator waits before it
 /// retransmits.
 const SLOW_WORK_NS: core::ops::RangeInclusive<u64> = 0..=800_000_000;
-/// A host without a connection is dialled at most this often, as by the shipped runtime.
+/// A host without a connection is dialled at most this often, as in the runtime.
 const DIAL_AGAIN_NS: u64 = 1_000_000_000;
 /// Transfers from this number on are those of hostile peers, who may move money that is not there.
 pub(super) const FORGED_TRANSFERS: u64 = 1 << 63;

@@ -439,11 +439,8 @@ pub(crate) async fn leader(Leader::Transfer { target, to }: &Leader) -> Result<R
     let client = target.connect().await?;
     let leader = client.transfer_leadership(*to).await?;
     // The previous leader answers when it has given its vote, but the others may not give theirs.
-    if !until(&client, Duration::from_secs(10), |it| {
-        it.leader == Some(leader)
-    })
-    .await?
-    {
+    let leads = |it: &Status| it.leader == Some(leader);
+    if !until(&client, Duration::from_secs(10), leads).await? {
         let why = "it may not reach a majority of the voters. See `quorate status`";
         return Err(format!("{leader} has campaigned, but does not lead: {why}").into());
     }
@@ -567,7 +564,7 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     // In an idle cluster, the drain's entry is the first write that a disk can hang on.
     sleep(STALL_NOTICED.saturating_sub(decided_at.elapsed())).await;
     let mut healthy = Vec::new();
-    for other in client.members().await.map_err(|it| unchecked(&it))? {
+    for other in members {
         // A learner can take over a role, too.
         let is_holder = members_of(&after).any(|it| it["node"] == other.node.0 && holds_roles(it));
         if (voters.contains(other.node) || is_holder)
@@ -626,13 +623,15 @@ async fn needed_as_bridge(target: &Target, own: &Value, members: &[Member]) -> O
     if own["only_bridge"] == true {
         return Some("the other voters reach each other only through it".to_owned());
     }
+    if own["partitioned"] == true {
+        return None;
+    }
     let is_other_voter = |it: &Value| it["votes"] == true && it["node"] != own["node"];
     let is_relayed = |it: &&Value| {
         is_other_voter(it) && it["link"]["relay"] == own["node"] && it["link"]["detour"] == false
     };
     for member in members.iter().filter(|it| it.state.is_live()) {
-        if own["partitioned"] == false
-            && members_of(own).any(|it| it["node"] == member.node.0 && is_other_voter(it))
+        if members_of(own).any(|it| it["node"] == member.node.0 && is_other_voter(it))
             && let Ok(page) = target.page_of(member).await
             && let Some(other) = members_of(&page).find(is_relayed)
         {
