@@ -1,8 +1,7 @@
 //! Identifiers and names. Each is a newtype, so that a term cannot be mistaken for an index.
 
-use alloc::string::String;
+use alloc::sync::Arc;
 use core::fmt;
-use core::ops::Deref;
 
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -164,44 +163,12 @@ impl fmt::Display for Peer {
     }
 }
 
-/// An ASCII string of at most `N` bytes, stored inline so that a clone allocates nothing. It is
-/// padded with zeros, so the derived order equals the order of the strings.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Inline<const N: usize> {
-    text: [u8; N],
-    len: u8,
-}
-
-impl<const N: usize> From<&str> for Inline<N> {
-    fn from(text: &str) -> Inline<N> {
-        let mut inline = Inline {
-            text: [0; N],
-            len: u8::try_from(text.len()).unwrap_or(u8::MAX),
-        };
-        inline.text[..text.len()].copy_from_slice(text.as_bytes());
-        inline
-    }
-}
-
-impl<const N: usize> Deref for Inline<N> {
-    type Target = str;
-
-    fn deref(&self) -> &str {
-        core::str::from_utf8(&self.text[..usize::from(self.len)]).unwrap_or_default()
-    }
-}
-
-impl<const N: usize> fmt::Debug for Inline<N> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(&**self, f)
-    }
-}
-
+/// A checked text. Its clones share the bytes, which keeps commands and events small.
 macro_rules! name {
-    ($(#[$doc:meta])* $name:ident($text:ty), $what:literal, $max:literal) => {
+    ($(#[$doc:meta])* $name:ident, $what:literal, $max:literal) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub struct $name($text);
+        pub struct $name(Arc<str>);
 
         impl $name {
             /// Longest name, in bytes.
@@ -220,6 +187,7 @@ macro_rules! name {
             }
 
             /// The text.
+            #[inline]
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -269,37 +237,32 @@ macro_rules! name {
 name!(
     /// The cluster's name: checked in the certificate and in every connection, so that two clusters
     /// never merge.
-    ClusterId(String),
+    ClusterId,
     "cluster id",
     32
 );
 name!(
     /// A role that one node at a time may hold, such as `primary`. Unlike other names, a role name
     /// may contain inner slashes, as in `orders/primary`.
-    RoleName(Inline<63>), "role", 63
+    RoleName,
+    "role",
+    63
 );
-
-impl RoleName {
-    /// The text, without the check for UTF-8 that `as_str` needs.
-    #[inline]
-    pub(crate) fn as_bytes(&self) -> &[u8] {
-        &self.0.text[..usize::from(self.0.len)]
-    }
-}
-
 name!(
     /// A state machine of the host, such as `catalog`.
-    MachineName(Inline<31>), "name of a state machine", 31
+    MachineName,
+    "name of a state machine",
+    31
 );
 name!(
     /// A failure domain, such as a rack or an availability zone.
-    Zone(String),
+    Zone,
     "zone",
     63
 );
 name!(
     /// The name of an operator or a client in its certificate, such as `anna`.
-    HolderName(String),
+    HolderName,
     "name of an operator or client",
     48
 );

@@ -1,6 +1,7 @@
 //! Diagnostics as values: adapters turn them into log lines, the simulator into its trace, tests
 //! assert on them.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 
@@ -90,7 +91,7 @@ pub enum Notice {
         incompatible: Incompatible,
     },
     /// A link became better or worse.
-    Link(LinkHealth),
+    Link(Box<LinkHealth>),
     /// The messages of the hosts take another route to a node.
     Route {
         /// The node that the route leads to.

@@ -50,6 +50,21 @@ impl Payload {
         }
     }
 
+    /// The number of bytes. This needs none of the bounds checks of a slice.
+    #[inline]
+    #[must_use]
+    pub fn len(&self) -> usize {
+        let block = self.block.as_ref().map_or(0, |block| block.len());
+        block - self.before as usize - self.after as usize
+    }
+
+    /// Whether there are no bytes.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// A range of the bytes, without a copy. The slice keeps the whole block alive.
     #[inline]
     pub(crate) fn slice(&self, range: Range<usize>) -> Payload {

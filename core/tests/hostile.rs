@@ -50,7 +50,7 @@ fn forged_raft(random: &mut Random, term: u64, last: u64) -> raft::Message {
         term,
         index: LogIndex(last + 1),
         data: Payload::default(),
-        voters: Some(Box::new(Voters::of([NodeId(HOSTILE)].into()))),
+        voters: Some(Voters::of([NodeId(HOSTILE)].into()).into()),
     };
     match random.below(9) {
         0 | 1 => raft::Message::Append(raft::Append {

@@ -315,7 +315,7 @@ impl<S: Runtime> Client<S> {
         let Answer::Status(status) = self.ask(Command::Status).await? else {
             return Err(Error::WrongAnswer);
         };
-        Ok(status)
+        Ok(*status)
     }
 
     /// Returns every member that the connected node knows of, including dead members. Dropping the

@@ -464,9 +464,9 @@ pub(crate) fn of_notice(notice: &Notice) -> Option<ClusterEvent> {
             Some(ClusterEvent::Waiting(waiting.clone()))
         }
         Notice::Link(link) if link.state == LinkState::Good => {
-            Some(ClusterEvent::LinkRecovered(*link))
+            Some(ClusterEvent::LinkRecovered(**link))
         }
-        Notice::Link(link) => Some(ClusterEvent::LinkDegraded(*link)),
+        Notice::Link(link) => Some(ClusterEvent::LinkDegraded(**link)),
         Notice::Route { node, relay } => Some(ClusterEvent::RouteChanged {
             node: *node,
             relay: *relay,
@@ -490,7 +490,7 @@ pub(crate) fn of_notice(notice: &Notice) -> Option<ClusterEvent> {
 fn of_placement(notice: &placement::Notice) -> ClusterEvent {
     match notice {
         placement::Notice::Drained { restart } => ClusterEvent::Drained { restart: *restart },
-        placement::Notice::Restart(plan) => ClusterEvent::Restart(plan.clone()),
+        placement::Notice::Restart(plan) => ClusterEvent::Restart(*plan.clone()),
         placement::Notice::FailedOver(failover) => ClusterEvent::FailedOver(*failover),
         placement::Notice::Advice {
             verdict,

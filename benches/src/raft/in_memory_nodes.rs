@@ -111,7 +111,7 @@ impl InMemoryNodes {
     /// Makes `count` proposals, `batch` at a time, and delivers all messages after each batch.
     pub fn propose(&mut self, count: u64, batch: usize, data: &[u8]) {
         let goal = self.answered + count;
-        let mut left = count;
+        let (mut left, role) = (count, primary());
         while left > 0 {
             let now = left.min(batch as u64);
             left -= now;
@@ -119,7 +119,7 @@ impl InMemoryNodes {
                 self.tickets += 1;
                 let ticket = Ticket(self.tickets);
                 let command = control::Command::Write {
-                    role: primary(),
+                    role: role.clone(),
                     epoch: self.epoch,
                     key: "key".into(),
                     value: Payload::copy_from(data),

@@ -1,5 +1,6 @@
 //! The commands of the control log and their typed results.
 
+use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::sync::Arc;
 use core::fmt;
@@ -45,14 +46,18 @@ const WRITE: u32 = 2;
 const MACHINE: u32 = 10;
 const APPLY: u32 = 0;
 
-impl Envelope {
-    /// A placeholder for [`Envelope::read_entry`] to overwrite.
-    pub(crate) const BLANK: Envelope = Envelope {
-        client: ClientId(0),
-        request: RequestId(0),
-        command: Command::Barrier,
-    };
+/// A barrier of no client: a placeholder for the decoder to overwrite.
+impl Default for Envelope {
+    fn default() -> Envelope {
+        Envelope {
+            client: ClientId(0),
+            request: RequestId(0),
+            command: Command::Barrier,
+        }
+    }
+}
 
+impl Envelope {
     pub(super) fn shared((client, request): (ClientId, RequestId), command: Command) -> Arc<Self> {
         Arc::new(Envelope {
             client,
@@ -67,7 +72,7 @@ impl Envelope {
 
     /// Decodes the data of a log entry, with the same result as [`codec::decode`].
     pub(crate) fn of_entry(data: &Payload) -> Result<Envelope, DecodeError> {
-        let mut envelope = Envelope::BLANK;
+        let mut envelope = Envelope::default();
         envelope.read_entry(data).map(|()| envelope)
     }
 
@@ -76,7 +81,7 @@ impl Envelope {
     ///
     /// The two frequent commands end with bytes of the host, up to a megabyte. Those are shared
     /// with the entry, so no node copies them. A write after a write also reuses the buffer of the
-    /// key, and checks the name of the role only if it differs. It allocates nothing.
+    /// key, and the name of the role unless it differs. It then allocates nothing.
     pub(crate) fn read_entry(&mut self, data: &Payload) -> Result<(), DecodeError> {
         let header = codec::borrow_first::<(_, _, u32)>(data);
         let ((client, request, variant), fields) = header.ok_or(DecodeError::Malformed)?;
@@ -90,12 +95,9 @@ impl Envelope {
             } = &mut self.command
             && let Some(((new_role, new_epoch, new_key, new_value), [])) =
                 codec::borrow_first::<(&[u8], _, &str, &[u8])>(fields)
+            && new_role == role.as_str().as_bytes()
         {
-            if new_role != role.as_bytes() {
-                (*role, _) = codec::borrow_first(fields).ok_or(DecodeError::Malformed)?;
-            }
-            key.clear();
-            key.push_str(new_key);
+            new_key.clone_into(key);
             (*epoch, *value) = (new_epoch, data.tail(new_value.len()));
         } else if variant == WRITE
             && let Some(((role, epoch, key, value), [])) =
@@ -289,7 +291,7 @@ impl Command {
             // The same as `codec::digest` of these fields, at a fraction of its cost.
             let mut digest = Digest::default();
             digest.add(&[0]);
-            for field in [role.as_bytes(), key.as_bytes(), value] {
+            for field in [role.as_str().as_bytes(), key.as_bytes(), value] {
                 digest.add(&(field.len() as u64).to_le_bytes());
                 digest.add(field);
             }
@@ -351,7 +353,7 @@ impl Command {
 }
 
 /// Whether a key and a value are within the bounds of a register.
-pub(super) fn is_register(key: &str, value: &[u8]) -> bool {
+pub(super) fn is_register(key: &str, value: &Payload) -> bool {
     (1..=KEY_MAX).contains(&key.len()) && value.len() <= VALUE_MAX
 }
 
@@ -593,8 +595,10 @@ mod tests {
             for bytes in all {
                 let read = Envelope::of_entry(&Payload::copy_from(&bytes));
                 assert_eq!(read, codec::decode(&bytes), "{bytes:?}");
-                let mut last = Envelope::BLANK;
-                last.command = write("primary", 3, "other", b"earlier");
+                let mut last = Envelope {
+                    command: write("primary", 3, "other", b"earlier"),
+                    ..Envelope::default()
+                };
                 let in_place = last.read_entry(&Payload::copy_from(&bytes));
                 assert_eq!(in_place.map(|()| last), read, "{bytes:?}");
             }

@@ -16,7 +16,6 @@
 //!   log index plus the generation. The generation is the time of the recovery in microseconds,
 //!   which grows faster than any log.
 
-use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::Record;
@@ -119,7 +118,7 @@ fn first_entry(term: Term, last: LogIndex, node: NodeId, generation: Generation)
         term,
         index: last.next(),
         data: encode(generation, RequestId(1), Command::Recover { generation }),
-        voters: Some(Box::new(Voters::of([node].into()))),
+        voters: Some(Voters::of([node].into()).into()),
     }
 }
 

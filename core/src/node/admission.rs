@@ -247,7 +247,7 @@ impl Node {
     /// The last decision about each node among the entries that are not applied yet: the entry that
     /// removes it, or `None` for an admission.
     pub(super) fn unapplied_removals(&self) -> BTreeMap<NodeId, Option<LogIndex>> {
-        let (mut removals, mut decoded) = (BTreeMap::new(), Envelope::BLANK);
+        let (mut removals, mut decoded) = (BTreeMap::new(), Envelope::default());
         let mut index = self.control.state().applied();
         while let Some(entry) = self.raft.entry(index.next()) {
             index = index.next();

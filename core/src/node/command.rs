@@ -1,5 +1,6 @@
 //! The commands of the host and their answers.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -157,7 +158,7 @@ pub enum Answer {
     /// All known members, this node included.
     Members(Vec<Member>),
     /// The status of the node.
-    Status(Status),
+    Status(Box<Status>),
     /// The role, if it was ever granted.
     Role(Option<RoleState>),
     /// The register, if it was ever written.

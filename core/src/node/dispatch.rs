@@ -100,6 +100,7 @@ pub(super) struct Buffers {
     links: Vec<links::Output>,
     pub(super) control: Vec<control::Output>,
     pub(super) bytes: Vec<u8>,
+    pub(super) decoded: control::Envelope,
     /// The position of this step's `SessionsPlaced` among the actions.
     pub(super) placed_at: Option<usize>,
 }
@@ -470,7 +471,7 @@ impl Node {
             }
             Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
             Output::Status(status) => self.notify(Notice::Partition(status)),
-            Output::Link(link) => self.notify(Notice::Link(link)),
+            Output::Link(link) => self.notify(Notice::Link(link.into())),
             Output::Reachability { node, has_route } => {
                 next.push(Work::Balance(balance::Input::Reachability {
                     node,

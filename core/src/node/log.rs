@@ -115,7 +115,6 @@ impl Node {
     pub(super) fn apply(&mut self, up_to: LogIndex, next: &mut Vec<Work>) {
         let earlier = next.len();
         let raft::SoftState { role, term, .. } = self.raft.soft_state();
-        let mut decoded = Envelope::BLANK;
         while next.len() == earlier && self.halted.is_none() {
             let last = self.control.state().applied();
             let index = last.next();
@@ -143,11 +142,11 @@ impl Node {
             } else if let Some(proposal) = self.proposed.take(&entry.data) {
                 own = proposal;
                 Some(&*own)
-            } else if let Err(error) = decoded.read_entry(&entry.data) {
+            } else if let Err(error) = self.buffers.decoded.read_entry(&entry.data) {
                 self.notify(Notice::UnknownEntry { index, error });
                 None
             } else {
-                Some(&decoded)
+                Some(&self.buffers.decoded)
             };
             if let Some(incompatible) = self.incompatibility_with(envelope) {
                 self.halt(incompatible);
@@ -158,7 +157,10 @@ impl Node {
             if index == LogIndex(1) {
                 self.record_bootstrap_id();
             }
-            self.on_control_outputs(next);
+            // Most entries have none on a follower.
+            if !self.buffers.control.is_empty() {
+                self.on_control_outputs(next);
+            }
             if places {
                 next.push(REVIEW_PLACEMENT);
             }
@@ -202,11 +204,7 @@ impl Node {
         self.on_control_outputs(next);
     }
 
-    #[inline]
     fn on_control_outputs(&mut self, next: &mut Vec<Work>) {
-        if self.buffers.control.is_empty() {
-            return;
-        }
         let mut out = core::mem::take(&mut self.buffers.control);
         for output in out.drain(..) {
             self.on_control(output, next);
@@ -214,8 +212,6 @@ impl Node {
         self.buffers.control = out;
     }
 
-    /// Not inlined, so that the loop over no outputs stays small.
-    #[inline(never)]
     fn on_control(&mut self, output: Output, next: &mut Vec<Work>) {
         match output {
             Output::Append { envelope, proposer } => self.on_append(envelope, proposer, next),

@@ -700,7 +700,7 @@ impl Node {
             }
             Command::AddNode { node, address } => return self.on_add_node(ticket, node, address),
             Command::Members => Ok(Answer::Members(self.membership.members().collect())),
-            Command::Status => Ok(Answer::Status(self.view().status())),
+            Command::Status => Ok(Answer::Status(self.view().status().into())),
             Command::SetState { key, value } => self
                 .write_state(|gossip, out| gossip.set(now, key, value, out))
                 .map_err(Refusal::State)

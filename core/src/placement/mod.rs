@@ -28,6 +28,7 @@ mod tests;
 mod timeline;
 mod voters;
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -152,7 +153,7 @@ pub enum Notice {
         restart: Option<LogIndex>,
     },
     /// A rolling restart has advanced or ended.
-    Restart(RestartPlan),
+    Restart(Box<RestartPlan>),
     /// Another node leads, and holds the roles of the leader.
     FailedOver(Failover),
     /// Advice for a host that would keep serving without a quorum, and the reasons for it.
@@ -390,7 +391,7 @@ impl Placer {
         // Steps from before this start are only read from the log again.
         if last > self.recovered {
             self.stats.rolling_restarts += u64::from(plan.end == Some(RestartEnd::Finished));
-            out.push(Output::Notify(Notice::Restart(plan.clone())));
+            out.push(Output::Notify(Notice::Restart(plan.clone().into())));
         }
     }
 

@@ -2,6 +2,7 @@
 //! names its type.
 
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,7 @@ pub struct Entry {
     /// The command; empty in a new leader's first entry, and in one that tests the voters' disks.
     pub data: Payload,
     /// The voters from this entry on, if it changes them; in force as soon as it is appended.
-    pub voters: Option<Box<Voters>>,
+    pub voters: Option<Arc<Voters>>,
 }
 
 /// The messages of the consensus protocol. `Vote`, a granted `VoteReply` and a matched

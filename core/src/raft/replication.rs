@@ -34,6 +34,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
@@ -540,7 +541,7 @@ impl Raft {
             term: self.term,
             index: self.log.last_index().next(),
             data,
-            voters: voters.map(Box::new),
+            voters: voters.map(Arc::new),
         };
         let bytes = log::size_of(&entry);
         self.uncommitted_bytes = self.uncommitted_bytes.saturating_add(bytes);

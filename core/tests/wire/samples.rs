@@ -268,7 +268,7 @@ fn replication_messages() -> Vec<(&'static str, u8, raft::Message)> {
     };
     let mut entries = vec![entry(42, b""), entry(43, b"data")];
     let old = Voters::of([NodeId(1), NodeId(2)].into());
-    entries[0].voters = Some(Box::new(old.changing_to([NodeId(2), NodeId(3)].into())));
+    entries[0].voters = Some(old.changing_to([NodeId(2), NodeId(3)].into()).into());
     let (index, lower, term) = (LogIndex(43), LogIndex(12), Term(3));
     let voters = [NodeId(1), NodeId(2)].into();
     let snapshot = Snapshot::new(LogIndex(40), Term(6), voters, Payload::copy_from(b"state"));

@@ -79,7 +79,7 @@ mod tests {
         assert!(checker.wrote(two, &entry(4, 2, b"b"), Term(1)).is_err());
         assert!(checker.wrote(two, &entry(4, 2, b"a"), Term(2)).is_err());
         let mut change = entry(4, 2, b"a");
-        change.voters = Some(Box::new(Voters::of([one].into())));
+        change.voters = Some(Voters::of([one].into()).into());
         assert!(checker.wrote(two, &change, Term(1)).is_err());
     }
 }

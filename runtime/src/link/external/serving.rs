@@ -170,7 +170,7 @@ fn answer_from_view<S: Runtime>(context: &NodeContext<S>, command: &Command) -> 
     if context.mailbox.is_closed() || context.runtime.now().since(view.at) > VIEW_AGE_MAX {
         None
     } else if let Command::Status = command {
-        Some(Answer::Status(view.status.clone()))
+        Some(Answer::Status(view.status.clone().into()))
     } else if let Command::Members = command {
         Some(Answer::Members(view.members.to_vec()))
     } else if let Command::Role { role } = command {

@@ -165,7 +165,7 @@ fn forged_entries(random: &mut Random, it: &Knowledge) -> Message {
         term,
         index: LogIndex(it.last.0 + 1),
         data: Payload::default(),
-        voters: Some(Box::new(Voters::of([it.me.node].into()))),
+        voters: Some(Voters::of([it.me.node].into()).into()),
     };
     Message::Raft(raft::Message::Append(raft::Append {
         term,
