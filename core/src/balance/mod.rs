@@ -175,15 +175,8 @@ impl Snapshot {
 /// Which part of the [`Cluster`] has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Input {
-    /// Anything about one node: its membership or its offer.
+    /// Anything about one node: its membership, its offer, or whether there is a route to it.
     Node(NodeId),
-    /// This node has lost its last route to a member, or has one again.
-    Reachability {
-        /// The member.
-        node: NodeId,
-        /// Whether it is connected directly or through a relay.
-        has_route: bool,
-    },
     /// The roles, their holders, the drains, or the strategy.
     Control,
 }
@@ -198,7 +191,6 @@ pub struct Balance {
     changes: BTreeMap<NodeId, Option<Target>>,
     /// A new snapshot must be published.
     is_changed: bool,
-    without_route: BTreeSet<NodeId>,
     /// The roles of the configuration, which the control log knows only from their first grant on.
     configured: Vec<RoleName>,
     /// Shared by all targets that have published no offer.
@@ -213,27 +205,20 @@ impl Balance {
             table: Arc::default(),
             changes: BTreeMap::new(),
             is_changed: true,
-            without_route: BTreeSet::new(),
             configured,
             default_offer: Arc::default(),
         };
-        balance.step(Input::Node(cluster.me.node), cluster);
-        balance.step(Input::Control, cluster);
+        balance.step(Input::Node(cluster.me.node), cluster, &BTreeSet::new());
+        balance.step(Input::Control, cluster, &BTreeSet::new());
         balance
     }
 
-    /// Reads a part of the cluster again.
-    pub fn step(&mut self, input: Input, cluster: &Cluster<'_>) {
+    /// Reads a part of the cluster again. `without_route` holds the members that this node reaches
+    /// neither directly nor through a relay.
+    pub fn step(&mut self, input: Input, cluster: &Cluster<'_>, without_route: &BTreeSet<NodeId>) {
         match input {
-            Input::Node(node) => self.on_node(node, cluster),
-            Input::Reachability { node, has_route } => {
-                match has_route {
-                    true => self.without_route.remove(&node),
-                    false => self.without_route.insert(node),
-                };
-                self.on_node(node, cluster);
-            }
-            Input::Control => self.on_control(cluster),
+            Input::Node(node) => self.on_node(node, cluster, without_route),
+            Input::Control => self.on_control(cluster, without_route),
         }
     }
 
@@ -245,8 +230,9 @@ impl Balance {
         })
     }
 
-    fn on_node(&mut self, node: NodeId, cluster: &Cluster<'_>) {
-        let (targets, target) = (&self.table.targets, self.target(node, cluster));
+    fn on_node(&mut self, node: NodeId, cluster: &Cluster<'_>, without_route: &BTreeSet<NodeId>) {
+        let target = self.target(node, cluster, !without_route.contains(&node));
+        let targets = &self.table.targets;
         let index = targets.binary_search_by_key(&node, |it| it.peer.node);
         if target.as_ref() == index.ok().map(|index| &targets[index]) {
             self.changes.remove(&node);
@@ -257,7 +243,7 @@ impl Balance {
     }
 
     /// Requests go to live members, except to witnesses.
-    fn target(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<Target> {
+    fn target(&self, node: NodeId, cluster: &Cluster<'_>, has_route: bool) -> Option<Target> {
         let member = cluster.live_member(node).filter(|it| !it.is_witness)?;
         // The member list may name a later boot of this node, which does not run.
         let peer = match node == cluster.me.node {
@@ -268,7 +254,7 @@ impl Balance {
             peer,
             address: member.address,
             zone: member.zone,
-            suspected: member.state == State::Suspect || self.without_route.contains(&node),
+            suspected: member.state == State::Suspect || !has_route,
             is_drained: cluster.is_draining(peer),
             offer: match cluster.published(peer, OFFER_KEY) {
                 Some(bytes) => Arc::new(Offer::decode(bytes)),
@@ -277,11 +263,11 @@ impl Balance {
         })
     }
 
-    fn on_control(&mut self, cluster: &Cluster<'_>) {
+    fn on_control(&mut self, cluster: &Cluster<'_>, without_route: &BTreeSet<NodeId>) {
         let targets = (self.table.targets.iter()).chain(self.changes.values().flatten());
         let drained = targets.filter(|it| it.is_drained).map(|it| it.peer.node);
         for node in Vec::from_iter(drained.chain(cluster.draining())) {
-            self.on_node(node, cluster);
+            self.on_node(node, cluster, without_route);
         }
         let state = cluster.state;
         let created = state.placement().roles.iter().map(|spec| &spec.name);

@@ -165,7 +165,8 @@ impl Table {
     fn learn(&mut self, changes: impl IntoIterator<Item = Update>) {
         for change in changes {
             let input = change(&mut self.owners);
-            self.balance.step(input, &self.owners.cluster());
+            self.balance
+                .step(input, &self.owners.cluster(), &BTreeSet::new());
         }
         let snapshot = self.balance.take_snapshot();
         let snapshot = snapshot.unwrap_or_else(|| Arc::clone(&self.balance.table));
@@ -1161,9 +1162,13 @@ fn notification_without_a_change_publishes_no_snapshot() {
     let mut table = Table::of(2);
     table.learn([offered(1, [Change::Capacity(200)]), granted("p", 1, 5)]);
     for input in [1, 2, 3].map(NodeId).map(Input::Node) {
-        table.balance.step(input, &table.owners.cluster());
+        table
+            .balance
+            .step(input, &table.owners.cluster(), &BTreeSet::new());
     }
-    table.balance.step(Input::Control, &table.owners.cluster());
+    table
+        .balance
+        .step(Input::Control, &table.owners.cluster(), &BTreeSet::new());
     assert_eq!(table.balance.take_snapshot(), None);
 }
 

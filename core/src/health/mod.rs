@@ -191,13 +191,8 @@ pub enum Output {
     Status(PartitionStatus),
     /// The state of a link changed.
     Link(LinkHealth),
-    /// This node has lost its last route to a member, or that no longer holds.
-    Reachability {
-        /// The member.
-        node: NodeId,
-        /// False while the member is in [`Health::without_route`].
-        has_route: bool,
-    },
+    /// A member has entered or left [`Health::without_route`].
+    Reachability(NodeId),
     /// The messages of the hosts take another route to a member.
     Route {
         /// The member that the route leads to.
@@ -896,10 +891,8 @@ impl Health {
         let found = (self.unreachable.iter()).filter(|node| self.monitor.relay(**node).is_none());
         if !found.clone().eq(&self.without_route) {
             let found: BTreeSet<NodeId> = found.copied().collect();
-            for &node in found.symmetric_difference(&self.without_route) {
-                let has_route = !found.contains(&node);
-                cx.out.push(Output::Reachability { node, has_route });
-            }
+            let changed = found.symmetric_difference(&self.without_route);
+            cx.out.extend(changed.copied().map(Output::Reachability));
             self.without_route = found;
         }
     }

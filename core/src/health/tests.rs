@@ -93,6 +93,7 @@ impl Scenario {
     fn input(&mut self, input: Input) {
         let mut out = Vec::new();
         let cluster = self.owners.cluster();
+        let before = self.health.without_route().clone();
         self.health.step(self.now, input, &cluster, &mut out);
         for output in out {
             match output {
@@ -105,8 +106,9 @@ impl Scenario {
                 Output::Link(link) => self.changed.push((link.node, link.state)),
                 Output::Route { node, relay } => self.routes.push((node, relay)),
                 Output::CloseRelayed(node) => self.left.push(node),
-                Output::Reachability { node, has_route } => {
-                    assert_ne!(self.health.without_route().contains(&node), has_route);
+                Output::Reachability(node) => {
+                    let is_listed = self.health.without_route().contains(&node);
+                    assert_ne!(before.contains(&node), is_listed);
                 }
             }
         }

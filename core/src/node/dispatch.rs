@@ -187,7 +187,10 @@ impl Node {
                     self.on_placement(output, next);
                 }
             }
-            Work::Balance(input) => self.balance.step(input, &cluster!(self)),
+            Work::Balance(input) => {
+                let without_route = self.health.without_route();
+                self.balance.step(input, &cluster!(self), without_route);
+            }
             Work::Links(input) => {
                 let mut out = core::mem::take(&mut self.buffers.links);
                 self.links
@@ -472,12 +475,7 @@ impl Node {
             Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
             Output::Status(status) => self.notify(Notice::Partition(status)),
             Output::Link(link) => self.notify(Notice::Link(link.into())),
-            Output::Reachability { node, has_route } => {
-                next.push(Work::Balance(balance::Input::Reachability {
-                    node,
-                    has_route,
-                }));
-            }
+            Output::Reachability(node) => next.push(Work::Balance(balance::Input::Node(node))),
             Output::Route { node, relay } => self.notify(Notice::Route { node, relay }),
         }
     }
