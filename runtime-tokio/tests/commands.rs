@@ -551,6 +551,35 @@ async fn address_of_a_dead_member_is_forgotten_when_it_is_removed() {
 }
 
 #[tokio::test]
+async fn restart_reports_its_end_although_the_first_member_has_lost_its_disk() {
+    let mut cluster = Cluster::new(3).await;
+    wipe(&mut cluster, 1, false).await;
+    let restart = cluster.ask("restart", "--nodes n3 --verify 0s --timeout 1s");
+    let ended = with_timeout(&TokioRuntime::default(), "the command", restart).await;
+    let text = ended.expect_err("no voter can be spared");
+    assert!(text.contains("n3"), "{text}");
+}
+
+#[tokio::test]
+async fn drain_finishes_while_it_is_the_turn_of_the_node_in_a_rolling_restart() {
+    let is_due = Arc::new(AtomicBool::new(false));
+    let cluster = Cluster::built(3, |builder| {
+        let is_due = is_due.clone();
+        let hook = Arc::new(move || is_due.store(true, Ordering::Relaxed));
+        builder.restart_by(RestartMethod::Hook(hook))
+    })
+    .await;
+    let line = format!("restart {} --nodes n3", address(&cluster.nodes[0]));
+    let _restart = process(cluster.directory.path(), &line)
+        .stdout(Stdio::null())
+        .spawn();
+    let is_due = |_: &_| is_due.load(Ordering::Relaxed).then_some(());
+    wait_for_status(&cluster.nodes[0], is_due).await;
+    let text = cluster.ask("drain", "n3").await.expect("n3 has no work");
+    assert!(text.contains(": stop it"), "{text}");
+}
+
+#[tokio::test]
 async fn restart_names_the_dead_members_that_it_skips() {
     let cluster = Cluster::with_dead_voter().await;
     let restarted = cluster.ask("restart", "--verify 0s --timeout 1s").await;
@@ -618,11 +647,13 @@ async fn backup_is_not_restored_on_a_node_that_it_lists_as_removed() {
     assert!(text.contains("this node's files of states"), "{text}");
 }
 
-/// Starts n3 again with an empty disk.
-async fn wipe_third(cluster: &mut Cluster, rebuild: bool) {
-    wait_for_status(&cluster.nodes[2], |it| (it.applied.0 > 0).then_some(())).await;
-    cluster.nodes.remove(2).shutdown().await;
-    let home = cluster.directory.path().join("n3");
+/// Starts a node again with an empty disk.
+async fn wipe(cluster: &mut Cluster, node: usize, rebuild: bool) {
+    let old = cluster.nodes.remove(node - 1);
+    wait_for_status(&old, |it| (it.applied.0 > 0).then_some(())).await;
+    old.shutdown().await;
+    drop(old);
+    let home = cluster.directory.path().join(format!("n{node}"));
     fs::remove_dir_all(home.join("data")).expect("it was there");
     let builder = ClusterNetworkManager::builder(([127, 0, 0, 1], 0).into()).home(home);
     let builder = builder.configure(move |it| it.rebuild = rebuild);
@@ -637,7 +668,7 @@ async fn wipe_third(cluster: &mut Cluster, rebuild: bool) {
 #[tokio::test]
 async fn drain_does_not_count_on_a_voter_without_its_disk() {
     let mut cluster = Cluster::new(3).await;
-    wipe_third(&mut cluster, false).await;
+    wipe(&mut cluster, 3, false).await;
     let text = cluster.ask("drain", "n2").await.expect_err("n3 is empty");
     assert!(text.contains("do not stop it"), "{text}");
     assert_eq!(cluster.nodes[2].get_all_metrics().node.has_quorum, 0);
@@ -647,7 +678,7 @@ async fn drain_does_not_count_on_a_voter_without_its_disk() {
 async fn drain_fails_while_a_rebuilt_node_waits_for_its_vote() {
     let mut cluster = Cluster::new(3).await;
     cluster.ask("pause", "").await.expect("a quorum");
-    wipe_third(&mut cluster, true).await;
+    wipe(&mut cluster, 3, true).await;
     wait_for_status(&cluster.nodes[0], |it| {
         (!it.voters.contains(NodeId(3))).then_some(())
     })

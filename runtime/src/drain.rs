@@ -204,8 +204,8 @@ pub(crate) async fn until_without_backup<S: Runtime>(context: &NodeContext<S>) {
     }
 }
 
-/// Completes a drain that is not part of a restart: hands the sessions over and waits for the
-/// pending requests and transactions. An operator's command then sees that the node is drained.
+/// Completes a drain: hands the sessions over and waits for the pending requests and transactions.
+/// An operator's command then sees that the node is drained, also in its turn of a rolling restart.
 pub(crate) async fn finish<S: Runtime>(context: Arc<NodeContext<S>>) {
     let serving = context.inbox.serving();
     // The task of an earlier drain may not have noticed that its drain ended.

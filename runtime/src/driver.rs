@@ -593,13 +593,11 @@ impl<S: Runtime> Driver<S> {
             context.event_bus.publish(context.runtime.now(), event);
         }
         if let Notice::Placement(placement::Notice::Drained { restart }) = notice {
-            let context = context.clone();
+            context.tasks.spawn(drain::finish(context.clone()));
             if let Some(plan) = *restart {
                 let method = self.parts.restart_method.clone();
                 let restart = restart::run(context.clone(), method, plan);
                 context.runtime.spawn(restart);
-            } else {
-                self.parts.context.tasks.spawn(drain::finish(context));
             }
         }
         if let Notice::Started { incarnation } = notice {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use clap::Args;
 use quorate_tokio::control::{Command, PlacementCommand, RestartEnd, RestartSchedule};
 use quorate_tokio::id::LogIndex;
-use quorate_tokio::{Member, NodeId, State};
+use quorate_tokio::{Member, NodeId, State, Status};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -149,7 +149,9 @@ pub(crate) async fn restart(options: &Restart, format: Format) -> Result<Report>
     loop {
         let mut page = cluster(&client).await.unwrap_or_default();
         // The page's own verdict also counts the minimums of `[quorum]`, which the log ignores.
-        let has_quorum = !page.is_null() && client.status().await.is_ok_and(|it| it.has_quorum);
+        // A node that has lost its log follows the leader, but never learns of the plan.
+        let follows = |it: Status| it.has_quorum && it.applied >= plan;
+        let has_quorum = !page.is_null() && client.status().await.is_ok_and(follows);
         if has_quorum {
             answered_at = Instant::now();
             // A node may come back at another address.
