@@ -99,6 +99,13 @@ pub enum Notice {
         /// The member that forwards them; `None` when they go directly.
         relay: Option<NodeId>,
     },
+    /// This node has lost its last route to a member, or that no longer holds.
+    Reachability {
+        /// The member.
+        node: NodeId,
+        /// False while it is alive, and reached neither directly nor through a relay.
+        has_route: bool,
+    },
     /// A connection to a node is in use. It may replace another one, without a disconnection.
     LinkUp {
         /// The other end.
@@ -203,6 +210,7 @@ impl Notice {
             Notice::Link(link) if link.state == LinkState::Good => "link_recovered",
             Notice::Link(_) => "link_degraded",
             Notice::Route { .. } => "route_changed",
+            Notice::Reachability { .. } => "reachability_changed",
             Notice::LinkUp { .. } => "link_up",
             Notice::LinkDown { .. } => "link_down",
             Notice::UnknownEntry { .. } => "unknown_entry",
@@ -221,6 +229,8 @@ impl Notice {
             Some(transaction::Input::Coordinators(epochs.clone()))
         } else if let Notice::LinkUp { peer, .. } = self {
             Some(transaction::Input::Connected(peer.node))
+        } else if let Notice::Reachability { node, has_route } = *self {
+            Some(transaction::Input::Reachability { node, has_route })
         } else {
             None
         }

@@ -204,7 +204,7 @@ impl Simulation {
                     }
                     self.transactions(at, transaction::Input::Finished { transaction });
                 }
-                transaction::Output::Reply { .. } => {}
+                transaction::Output::Reply { .. } | transaction::Output::Dial(_) => {}
             }
         }
     }

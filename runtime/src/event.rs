@@ -481,6 +481,7 @@ pub(crate) fn of_notice(notice: &Notice) -> Option<ClusterEvent> {
         | Notice::NotAdmitted { .. }
         | Notice::SessionsPlaced(_)
         | Notice::Coordinators(_)
+        | Notice::Reachability { .. }
         | Notice::UnknownEntry { .. }
         | Notice::UnreadableSnapshot { .. }
         | Notice::OutboxDropped { .. } => None,

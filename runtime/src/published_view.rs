@@ -137,8 +137,6 @@ pub(crate) struct PublishedView {
     pub(crate) is_draining: bool,
     /// The other voters reach a majority only through this node.
     pub(crate) is_only_bridge: bool,
-    /// The live members that this node reaches neither directly nor through a relay.
-    pub(crate) without_route: Vec<NodeId>,
     pub(crate) is_disk_stalled: bool,
     /// The other voters whose disks stall.
     pub(crate) stalled_voters: Vec<NodeId>,
@@ -228,7 +226,6 @@ impl PublishedView {
                 Some(before) => before.is_only_bridge,
                 None => node.is_only_bridge(),
             },
-            without_route: health.without_route().iter().copied().collect(),
             is_disk_stalled: node.is_disk_stalled(),
             stalled_voters: same_second
                 .map_or_else(|| node.stalled_voters(), |it| it.stalled_voters.clone()),
@@ -398,7 +395,6 @@ pub(crate) mod tests {
             role_lease_end: None,
             is_draining: false,
             is_only_bridge: false,
-            without_route: Vec::new(),
             is_disk_stalled: false,
             stalled_voters: Vec::new(),
             was_snapshot_too_large: false,

@@ -22,7 +22,7 @@ use quorate_core::notice::Notice;
 use quorate_core::payload::Payload;
 use quorate_core::sessions::{self, Sessions};
 use quorate_core::time::Time;
-use quorate_core::transaction::{self, Transactions};
+use quorate_core::transaction::{self, Abort, Transactions};
 
 use crate::participant::AnyParticipant;
 
@@ -128,6 +128,8 @@ pub(crate) struct Services {
     source: Mutex<Source>,
     /// The migrated sessions that events have reported.
     pub(crate) sessions_migrated: AtomicU64,
+    /// The transactions that were aborted before the state machine saw them.
+    aborted_early: AtomicU64,
     numbers: AtomicU64,
     /// A failed commit or abort of the host is not logged before this second of the node's clock.
     warned_until: AtomicU64,
@@ -179,6 +181,7 @@ impl Services {
             inbox: Mutex::new(Some(inbox)),
             source: Mutex::new(Source::Stopped(unreported, sessions::Status::default())),
             sessions_migrated: AtomicU64::new(0),
+            aborted_early: AtomicU64::new(0),
             numbers: AtomicU64::new(1),
             warned_until: AtomicU64::new(0),
         }
@@ -235,14 +238,22 @@ impl Services {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Counts a transaction that does not begin because `node` is no live member.
+    pub(crate) fn abort_for_gone(&self, node: NodeId) -> Abort {
+        self.aborted_early.fetch_add(1, Ordering::Relaxed);
+        Abort::Gone { node }
+    }
+
     pub(crate) fn transactions(&self) -> TransactionStatus {
         let machines = match &*self.source() {
             Source::Running(machines) => machines.clone(),
             Source::Stopped(transactions, _) => return *transactions,
         };
         let transactions = machines.transactions();
+        let mut stats = transactions.stats();
+        stats.aborted += self.aborted_early.load(Ordering::Relaxed);
         TransactionStatus {
-            stats: transactions.stats(),
+            stats,
             in_doubt_since: transactions.in_doubt().map(|(_, since)| since).min(),
             unfinished_since: transactions.unfinished_since(),
             preparing_since: transactions.preparing_since(),

@@ -123,6 +123,13 @@ fn line(node: NodeId, notice: &Notice) {
             Some(relay) => tracing::info!(%node, %to, %relay, "route through another member"),
             None => tracing::info!(%node, %to, "direct route"),
         },
+        Notice::Reachability {
+            node: to,
+            has_route,
+        } => match has_route {
+            true => tracing::debug!(%node, %to, "the member is no longer without a route"),
+            false => tracing::warn!(%node, %to, "no route to a live member, not even a relay"),
+        },
         Notice::LinkUp { peer, address } => tracing::debug!(%node, %peer, %address, "connected"),
         Notice::LinkDown { peer } => tracing::debug!(%node, %peer, "disconnected"),
         Notice::UnknownEntry { index, error } => {

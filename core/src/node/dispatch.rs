@@ -475,7 +475,11 @@ impl Node {
             Output::Probe(node) => next.push(Work::Membership(membership::Input::Measure { node })),
             Output::Status(status) => self.notify(Notice::Partition(status)),
             Output::Link(link) => self.notify(Notice::Link(link.into())),
-            Output::Reachability(node) => next.push(Work::Balance(balance::Input::Node(node))),
+            Output::Reachability(node) => {
+                let has_route = !self.health.without_route().contains(&node);
+                self.notify(Notice::Reachability { node, has_route });
+                next.push(Work::Balance(balance::Input::Node(node)));
+            }
             Output::Route { node, relay } => self.notify(Notice::Route { node, relay }),
         }
     }

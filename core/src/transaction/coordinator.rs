@@ -1,11 +1,13 @@
 //! The coordinator: asks for votes, has the log decide, and tells the participants.
 
-use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Range;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Abort, COORDINATED_MAX, Context, Logged, Message, Outcome, RETRANSMIT_INTERVAL, Vote};
+use super::{
+    Abort, COORDINATED_MAX, Context, Logged, Message, Outcome, Output, RETRANSMIT_INTERVAL, Vote,
+};
 use crate::control::transactions::{Decision, NUMBERS_MAX};
 use crate::control::{Effect, Refused, TransactionCommand, TransactionEffect, TransactionId};
 use crate::id::{Epoch, NodeId, Peer, Ticket};
@@ -98,6 +100,8 @@ pub(super) struct Coordinator {
     running: BTreeMap<TransactionId, Running>,
     /// When each running transaction retransmits.
     again: Timers<TransactionId>,
+    /// The live members that this node reaches neither directly nor through a relay.
+    without_route: BTreeSet<NodeId>,
 }
 
 impl Coordinator {
@@ -135,9 +139,19 @@ impl Coordinator {
         self.on_tick(cx);
     }
 
+    pub(super) fn on_reachability(&mut self, node: NodeId, has_route: bool) {
+        match has_route {
+            true => self.without_route.remove(&node),
+            false => self.without_route.insert(node),
+        };
+    }
+
     pub(super) fn on_begin(&mut self, cx: &mut Context, ticket: Ticket, operations: Operations) {
         if operations.is_empty() {
             return cx.reply(ticket, Outcome::Committed);
+        }
+        if self.abort_if_unreachable(cx, ticket, &operations) {
+            return;
         }
         if !self.admit(cx.now, &operations) {
             return cx.reply(ticket, Outcome::Busy);
@@ -149,6 +163,19 @@ impl Coordinator {
         if !self.opening.is_set() {
             self.open(cx);
         }
+    }
+
+    /// Aborts a transaction before it begins, if a participant has no route. The others would hold
+    /// their locks until its vote times out.
+    fn abort_if_unreachable(&self, cx: &mut Context, ticket: Ticket, all: &Operations) -> bool {
+        let mut nodes = all.keys().map(|peer| peer.node);
+        let Some(node) = nodes.find(|node| self.without_route.contains(node)) else {
+            return false;
+        };
+        cx.out.push(Output::Dial(node));
+        let why = Abort::Unreachable { node };
+        cx.reply(ticket, Outcome::Aborted { why });
+        true
     }
 
     /// Makes room for a new transaction; false if there is none.
@@ -251,7 +278,9 @@ impl Coordinator {
             (self.epoch, self.next, self.settled) = (Some(epoch), 0, 0);
             self.known_since.get_or_insert(epoch);
             for (ticket, operations) in core::mem::take(&mut self.waiting) {
-                self.start(cx, epoch, ticket, operations);
+                if !self.abort_if_unreachable(cx, ticket, &operations) {
+                    self.start(cx, epoch, ticket, operations);
+                }
             }
         } else if outcome == Some(Err(Refused::Full)) {
             // Only the end of another coordinator makes room.

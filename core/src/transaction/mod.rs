@@ -221,6 +221,13 @@ pub enum Input {
     },
     /// A new connection to a node is in use. Messages that found no connection are lost.
     Connected(NodeId),
+    /// This node has lost its last route to a member, or that no longer holds.
+    Reachability {
+        /// The member.
+        node: NodeId,
+        /// While this is false, a transaction that names the member aborts before it begins.
+        has_route: bool,
+    },
     /// A process is dead or has left.
     Gone(Peer),
     /// The host has prepared a transaction, or reports that it cannot.
@@ -259,6 +266,8 @@ pub enum Output {
         /// The message to send.
         message: Message,
     },
+    /// Try to connect to a participant without a route, so that a later transaction can begin.
+    Dial(NodeId),
     /// Put a command through the control log; answered by [`Input::Decided`].
     Propose(TransactionCommand),
     /// A transaction of the host has ended.
@@ -413,6 +422,7 @@ impl Transactions {
                 TransactionCommand::Settle { .. } => {}
             },
             Input::Connected(node) => coordinator.on_connected(cx, node),
+            Input::Reachability { node, has_route } => coordinator.on_reachability(node, has_route),
             Input::Gone(peer) => {
                 coordinator.on_gone(cx, peer);
                 participant.on_gone(cx, peer);

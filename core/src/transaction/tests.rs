@@ -67,6 +67,7 @@ impl Cluster {
         for output in out {
             match output {
                 Output::Send { to, message } => self.messages.push_back((me, to, message)),
+                Output::Dial(_) => {}
                 Output::Propose(command) => self.proposed.push_back((index, me.boot, command)),
                 Output::Reply { outcome, .. } => self.outcomes.push(outcome),
                 Output::Prepare {
@@ -662,6 +663,29 @@ fn lone_participant_that_died_before_its_commit_is_not_in_doubt_for_ever() {
     cluster.restart(2);
     cluster.settle();
     assert_eq!(cluster.ended(prepared), [None, Some(false), None]);
+}
+
+#[test]
+fn participant_without_a_route_aborts_new_and_waiting_transactions_before_any_prepare() {
+    let mut cluster = Cluster::new(3);
+    let node = NodeId(3);
+    let route = |has_route| Input::Reachability { node, has_route };
+    cluster.has_quorum = false;
+    cluster.begin(1, &[(2, YES), (3, YES)]);
+    cluster.step(0, route(false));
+    cluster.begin(1, &[(2, YES), (3, YES)]);
+    let why = Abort::Unreachable { node };
+    let aborted = Outcome::Aborted { why };
+    assert_eq!(cluster.outcomes.pop(), Some(aborted.clone()));
+    cluster.has_quorum = true;
+    cluster.settle();
+    assert!(cluster.hosts.iter().all(|it| it.ended.is_empty()));
+    assert_eq!(cluster.hosts[0].machine.stats().aborted, 2);
+
+    cluster.step(0, route(true));
+    cluster.begin(1, &[(2, YES), (3, YES)]);
+    cluster.settle();
+    assert_eq!(cluster.outcomes, [aborted, Outcome::Committed]);
 }
 
 #[test]

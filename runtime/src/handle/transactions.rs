@@ -79,7 +79,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let me = view.status.me;
         for (node, operation) in operations {
             let Some(member) = view.live_member(node) else {
-                let why = Abort::Gone { node };
+                let why = context.services.abort_for_gone(node);
                 return Ok(TransactionOutcome::Aborted { why });
             };
             // The member list may name a later boot of this node, which would never answer.

@@ -18,7 +18,7 @@ use quorate_core::node::{Answer, Command};
 use quorate_core::payload::Payload;
 use quorate_core::sessions::{self, Sessions};
 use quorate_core::time::{Deadline, Time};
-use quorate_core::transaction::{self, Abort, Transactions};
+use quorate_core::transaction::{self, Transactions};
 use quorate_core::transport::Priority;
 use quorate_core::wire::codec;
 
@@ -248,7 +248,8 @@ impl<S: Runtime> Task<S> {
                 self.step_sessions(sessions::Input::Abandoned { ticket });
             }
             ServiceEvent::Begin { operations, answer } => {
-                if let Some(why) = self.abort_at_once(&operations) {
+                if let Some(node) = self.gone(&operations) {
+                    let why = self.context.services.abort_for_gone(node);
                     let _caller_gone = answer.try_send(transaction::Outcome::Aborted { why });
                     return;
                 }
@@ -291,18 +292,12 @@ impl<S: Runtime> Task<S> {
         })
     }
 
-    /// Why a transaction must not begin. A participant may have died since the caller checked: the
-    /// state machine has already received its `Gone`, and gets no second one.
-    fn abort_at_once(&mut self, operations: &BTreeMap<Peer, Vec<Payload>>) -> Option<Abort> {
+    /// A participant that has died since the caller checked. The state machine has already received
+    /// its `Gone`, and gets no second one.
+    fn gone(&self, operations: &BTreeMap<Peer, Vec<Payload>>) -> Option<NodeId> {
         let view = self.context.published.view()?;
-        if let Some(&Peer { node, .. }) = operations.keys().find(|peer| !view.is_live(**peer)) {
-            return Some(Abort::Gone { node });
-        }
-        // The other participants would hold their locks until its vote times out.
-        let mut nodes = operations.keys().map(|peer| peer.node);
-        let node = nodes.find(|node| view.without_route.contains(node))?;
-        self.dial(node);
-        Some(Abort::Unreachable { node })
+        let gone = operations.keys().find(|peer| !view.is_live(**peer))?;
+        Some(gone.node)
     }
 
     fn on_transaction_message(&mut self, from: NodeId, message: transaction::Message) {
@@ -368,6 +363,7 @@ impl<S: Runtime> Task<S> {
                     codec::encode(&message, &mut body);
                     self.send(to, message.priority(), &body);
                 }
+                transaction::Output::Dial(node) => self.dial(node),
                 transaction::Output::Propose(command) => self.decide(command),
                 transaction::Output::Reply { ticket, outcome } => {
                     let _caller_gone = self.ends.remove(&ticket).map(|it| it.try_send(outcome));

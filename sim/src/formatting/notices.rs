@@ -83,6 +83,10 @@ pub fn notice(notice: &Notice, from: Option<NodeId>) -> Change {
             let route = relay.map_or("directly".to_string(), |relay| format!("through {relay}"));
             plain(format!("the messages to {node} go {route}"))
         }
+        Notice::Reachability { node, has_route } => plain(match has_route {
+            true => format!("no longer lists {node} as without a route"),
+            false => format!("reaches {node} neither directly nor through a relay"),
+        }),
         Notice::Placement(notice) => of_placement(notice),
         Notice::LinkUp { peer, .. } => plain(format!("connected to {peer}")),
         Notice::LinkDown { peer } => plain(format!("disconnected from {peer}")),

@@ -356,6 +356,9 @@ impl Simulation {
                     let message = Message::Transaction(message);
                     self.send_service(index, Host::index_of(to), &message);
                 }
+                transaction::Output::Dial(node) => {
+                    self.dial_for_service(index, Host::index_of(node));
+                }
                 transaction::Output::Propose(command) => {
                     if let Some(HostFault::Decides(decide)) = self.host_fault
                         && let Some(decisions) = decide(&command)

@@ -62,6 +62,10 @@ async fn live_node_without_a_route_gets_no_requests_and_no_locks_wait_for_it() {
     let ended = transact(&first, &[(2, "bob -1"), (3, "carol 1")]).await;
     assert_eq!(ended, TransactionOutcome::Aborted { why });
     assert_eq!(banks[1].open_transactions(), 0);
+    let why = Abort::Gone { node: NodeId(9) };
+    let ended = transact(&first, &[(2, "bob -1"), (9, "ida 1")]).await;
+    assert_eq!(ended, TransactionOutcome::Aborted { why });
+    assert_eq!(first.get_all_metrics().transactions_aborted, 2);
 }
 
 async fn started<S: Runtime>(
