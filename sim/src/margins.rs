@@ -43,8 +43,11 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
     if workload.transactions.is_some() {
         check("transactions", Span::ZERO, TRANSACTIONS_MARGIN);
     }
+    let stop = end.minus(CLIENTS_MARGIN);
+    let margin = format!("{stop}, {CLIENTS_MARGIN} before the end");
     if has_clients {
-        warnings.extend(fault_without_writes(plan));
+        let late = fault_after(plan, stop, is_about_writes);
+        warnings.extend(late.map(|it| format!("{it} hits no writes: clients stop at {margin}")));
     } else if let Some(it) = plan.expect.iter().find(|it| is_about_writes(&it.claim)) {
         warnings.push(format!(
             "`expect {it}` sees no writes: there are no clients"
@@ -70,9 +73,11 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
     if (links.flat_map(|it| it.from.iter().chain(&it.to))).any(|it| matches!(it, Who::Role(_))) {
         warnings.push("`network` applies before any election: name nodes or zones in it".into());
     }
-    let counts_sessions =
-        |it: &Expectation| matches!(it.claim, Claim::Count(Count::SessionsLost, ..));
-    if plan.workload.sessions.is_none() && plan.expect.iter().any(counts_sessions) {
+    let counts_sessions = |it: &Claim| matches!(it, Claim::Count(Count::SessionsLost, ..));
+    if workload.sessions.is_some() {
+        let late = fault_after(plan, stop, counts_sessions);
+        warnings.extend(late.map(|it| format!("{it} loses no session: sessions stop at {margin}")));
+    } else if plan.expect.iter().any(|it| counts_sessions(&it.claim)) {
         warnings.push("`sessions lost` stays 0 without a line such as `sessions 4`".into());
     }
     warnings.extend(hostile_voter(plan));
@@ -123,21 +128,24 @@ fn hostile_voter(plan: &Plan) -> Option<String> {
     ))
 }
 
-fn fault_without_writes(plan: &Plan) -> Option<String> {
-    let of_writes = plan.expect.iter().filter(|it| is_about_writes(&it.claim));
-    let deadline = of_writes.map(Expectation::deadline).max()?;
-    let stop = plan.end.minus(CLIENTS_MARGIN);
-    let late = plan
-        .faults
-        .iter()
-        .filter(|it| (stop..deadline).contains(&it.at));
+/// Warns of a fault after the clients have made all their requests, the last one at `done`.
+pub(crate) fn fault_after_last_request(plan: &Plan, done: Span) -> Option<String> {
+    let late = fault_after(plan, done, is_about_writes)?;
+    let requests = plan.workload.requests;
+    Some(format!(
+        "{late} hits no writes: the clients have made their {requests} requests at {done}"
+    ))
+}
+
+/// Names the first fault after `stop` whose effect one of these claims should judge.
+fn fault_after(plan: &Plan, stop: Span, is_meant: impl Fn(&Claim) -> bool) -> Option<String> {
+    let expectations = plan.expect.iter().filter(|it| is_meant(&it.claim));
+    let deadline = expectations.map(Expectation::deadline).max()?;
+    let late = (plan.faults.iter()).filter(|it| (stop..deadline).contains(&it.at));
     let first = late
         .filter(|it| may_delay_writes(&it.fault))
         .min_by_key(|it| it.at)?;
-    Some(format!(
-        "`{first}` at {} hits no writes: clients stop at {stop}, {CLIENTS_MARGIN} before the end",
-        first.at
-    ))
+    Some(format!("`{first}` at {}", first.at))
 }
 
 fn is_about_writes(claim: &Claim) -> bool {
@@ -155,7 +163,7 @@ fn may_delay_writes(fault: &Fault) -> bool {
             NodeCommand::Leave
                 | NodeCommand::RemoveNode(_)
                 | NodeCommand::Transfer(_)
-                | NodeCommand::RollingRestart
+                | NodeCommand::RollingRestart(_)
                 | NodeCommand::Drain
         )
     );

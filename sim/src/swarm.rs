@@ -335,7 +335,7 @@ fn add_maintenance(plan: &mut Plan, permille: u16) {
         }
     }
     if random.chance(400) {
-        let restart = Fault::Ask(Who::LEADER, NodeCommand::RollingRestart);
+        let restart = Fault::Ask(Who::LEADER, NodeCommand::RollingRestart(None));
         plan.schedule(random.within(1_000..=last), restart);
     }
     plan.faults.sort_by_key(|scheduled| scheduled.at);

@@ -383,6 +383,16 @@ fn printed(scenario: &str, options: &[&str]) -> String {
 }
 
 #[test]
+fn run_warns_of_a_fault_after_the_last_request_or_the_last_use_of_a_session() {
+    let requests = "clients 2 every 50ms, 9 requests\nat 4s crash all\nexpect gap <= 1s\nend at 8s";
+    let out = printed(&format!("nodes 3\n{requests}"), &["--quiet"]);
+    assert!(out.contains("have made their 9 requests"), "{out}");
+    let sessions = "sessions 2\nat 4s crash all\nexpect sessions lost 0\nend at 6s";
+    let out = printed(&format!("nodes 3\n{sessions}"), &["--quiet"]);
+    assert!(out.contains("sessions stop at 3s"), "{out}");
+}
+
+#[test]
 fn run_warns_of_a_fault_after_the_last_write() {
     let late = "nodes 3\nat 3s crash n1 n2 n3\nexpect gap <= 500ms\nend at 5s\n";
     let warning = "`crash n1` at 3s hits no writes: clients stop at 2s, 3s before the end";

@@ -55,6 +55,50 @@ fn cluster_recovers_after_joining_nodes_crash_with_stalled_disks() {
     assert_eq!(des::run(&plan, Options::default()).violation, None);
 }
 
+#[test]
+fn owner_and_backup_that_leave_together_hand_their_sessions_over() {
+    let text = "nodes 5\nvoters 3\nconfig voter_management.target 0\nsessions 20\n\
+                at 5s leave n4 n5\nexpect answered\nexpect sessions lost 0\nend at 12s";
+    let report = des::run(&Plan::from_text("leave", text).unwrap(), Options::default());
+    assert!(report.is_ok(), "{report:?}");
+}
+
+/// n1 is the only voter, and the voters change only by hand.
+#[test]
+fn refused_leave_ends_its_drain() {
+    let text = "nodes 3\nvoters 1\nconfig voter_management.target 0\nsessions 4\n\
+                at 3s leave n1\nexpect refused\nend at 25s";
+    let (report, record) = des::record(&Plan::from_text("stay", text).unwrap());
+    assert!(report.is_ok(), "{report:?}");
+    let actions = record.all.iter().flat_map(|it| it.actions());
+    let mut drained = Vec::from_iter(actions.filter_map(|action| {
+        let Action::PublishRoutes(routes) = action else {
+            return None;
+        };
+        Some(routes.targets().iter().any(|it| it.is_drained))
+    }));
+    assert_eq!(
+        (drained.contains(&true), drained.pop()),
+        (true, Some(false))
+    );
+}
+
+#[test]
+fn rolling_restart_on_a_slow_network_finishes_with_a_longer_timeout() {
+    let text = "nodes 3\npreset wan\nnetwork latency 100ms..150ms\nsessions 3\n\
+                at 15s rolling restart timeout 30s\nexpect rolling restarts 1\nend at 70s";
+    let report = des::run(&Plan::from_text("wan", text).unwrap(), Options::default());
+    assert!(report.is_ok(), "{report:?}");
+}
+
+#[test]
+fn command_for_a_missing_leader_is_reported_as_not_issued() {
+    let text = "nodes 3\nat 2s crash leader\nat 2001ms rolling restart\nexpect answered\nend at 5s";
+    let report = des::run(&Plan::from_text("none", text).unwrap(), Options::default());
+    let found = report.expectations[0].to_string();
+    assert!(found.contains("not issued: there was no leader"), "{found}");
+}
+
 /// The first placement takes 256 entries, each of which leaves no room for a write.
 #[test]
 fn writes_continue_between_placements_of_sessions_that_fill_the_backlog() {

@@ -78,6 +78,10 @@ pub(crate) enum ProcessDue {
     /// A drained host checks whether its sessions are handed over. `restart` is the rolling restart
     /// that it drains for.
     Drain { restart: Option<LogIndex> },
+    /// A host that this fault has asked to leave checks whether its sessions are handed over.
+    Leave { fault: usize },
+    /// The host ends the drain of a leave that was refused.
+    EndDrain,
     /// The host begins a transfer between accounts.
     Transfer,
     /// The host is done with the slow work on a transaction that has this number.

@@ -138,8 +138,9 @@ pub enum NodeCommand {
     /// Write a register under the role `primary`: the key, the value, and the version that it
     /// must have, if any.
     Write(String, String, Option<u64>),
-    /// Restart all members that the node sees as alive, one after the other.
-    RollingRestart,
+    /// Restart all members that the node sees as alive, one after the other, with this timeout
+    /// for each.
+    RollingRestart(Option<Span>),
     /// Pause placement for this long.
     PausePlacement(Span),
     /// End the placement pause that the node knows of.

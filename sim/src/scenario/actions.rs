@@ -86,7 +86,11 @@ impl Draft {
             "undrain" => each(self.node_list(clause)?, ask(NodeCommand::EndDrain)),
             "rolling" => {
                 clause.require("restart")?;
-                vec![Fault::Ask(Who::LEADER, NodeCommand::RollingRestart)]
+                let timeout = clause.after("timeout", values::span)?;
+                vec![Fault::Ask(
+                    Who::LEADER,
+                    NodeCommand::RollingRestart(timeout),
+                )]
             }
             "ask" => vec![Fault::Ask(self.one_node(clause)?, self.command(clause)?)],
             "add" | "promote" => self.change_voters(clause, NodeCommand::AddVoter)?,

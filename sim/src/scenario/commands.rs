@@ -44,7 +44,9 @@ impl Draft {
             "write" => {
                 NodeCommand::Write(key(clause)?, value(clause)?, clause.after("if", version)?)
             }
-            "rolling-restart" => NodeCommand::RollingRestart,
+            "rolling-restart" => {
+                NodeCommand::RollingRestart(clause.after("timeout", values::span)?)
+            }
             "pause-placement" => NodeCommand::PausePlacement(values::span(clause)?),
             "resume-placement" => NodeCommand::ResumePlacement,
             "drain" => NodeCommand::Drain,
@@ -102,7 +104,8 @@ impl fmt::Display for NodeCommand {
                 write!(f, "write \"{key}\" \"{value}\"")?;
                 version.map_or(Ok(()), |version| write!(f, " if version {version}"))
             }
-            NodeCommand::RollingRestart => f.write_str("rolling-restart"),
+            NodeCommand::RollingRestart(None) => f.write_str("rolling-restart"),
+            NodeCommand::RollingRestart(Some(it)) => write!(f, "rolling-restart timeout {it}"),
             NodeCommand::PausePlacement(lasts) => write!(f, "pause-placement {lasts}"),
             NodeCommand::ResumePlacement => f.write_str("resume-placement"),
             NodeCommand::Drain => f.write_str("drain"),

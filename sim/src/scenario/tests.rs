@@ -113,6 +113,10 @@ fn action_synonyms_parse_to_the_canonical_fault() {
         ("at 5s drain n5", "ask n5 drain"),
         ("at 5s undrain leader", "ask leader end-drain"),
         ("at 5s rolling restart", "ask leader rolling-restart"),
+        (
+            "at 5s rolling restart timeout 9s",
+            "ask leader rolling-restart timeout 9s",
+        ),
         ("at 5s ask n2 read key", "ask n2 read \"key\""),
         ("at 5s ask n2 write \"a b\" c", "ask n2 write \"a b\" \"c\""),
         (

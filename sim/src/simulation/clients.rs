@@ -105,8 +105,12 @@ impl Clients {
     /// The nanoseconds since the clients began; `None` before they begin and after all have
     /// finished their last request.
     pub(super) fn asks_for(&self, now: u64) -> Option<u64> {
-        let is_over = self.all.iter().all(|it| it.is_done(self.spec.requests));
-        now.checked_sub(self.spec.begin.ns()).filter(|_| !is_over)
+        (now.checked_sub(self.spec.begin.ns())).filter(|_| !self.are_done())
+    }
+
+    /// Whether no client has a request left to make.
+    pub(super) fn are_done(&self) -> bool {
+        self.all.iter().all(|it| it.is_done(self.spec.requests))
     }
 
     /// Retries the open request or begins a new one, under the epoch that a node sees. Returns

@@ -55,6 +55,8 @@ pub(super) struct History {
     pub(super) elections: Vec<(u64, NodeId)>,
     /// The rolling restarts that have finished, by the entry that began each.
     pub(super) finished_restarts: BTreeSet<LogIndex>,
+    /// Each command for a leader or a follower when there was none: time and receiver.
+    pub(super) unissued: Vec<(u64, Who)>,
 }
 
 /// `Ok` if a claim holds. Both variants describe what was found.
@@ -209,6 +211,9 @@ impl Simulation {
 
     /// Checks the results of all commands that the plan issued at `asked_at`.
     fn check_answers(&self, asked_at: u64, wanted: Option<&Option<String>>) -> Evaluation {
+        if let Some((_, who)) = self.history.unissued.iter().find(|(at, _)| *at == asked_at) {
+            return Err(format!("the command was not issued: there was no {who}"));
+        }
         let results = self.answers.iter().filter(|it| it.asked_at == asked_at);
         let results: Vec<_> = results.map(|it| &it.answer).collect();
         let asked = self.plan.faults.iter().filter(|scheduled| {

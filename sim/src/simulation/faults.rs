@@ -116,7 +116,10 @@ impl Simulation {
             }
             Fault::FlipBit(who) => self.flip_bit(self.resolve(who)?),
             Fault::Join(who) => self.join(self.resolve(who)?),
-            Fault::Ask(who, command) => self.ask(self.resolve(who)?, &command, index),
+            Fault::Ask(who, command) => match self.resolve(who) {
+                Some(host) => self.ask(host, &command, index),
+                None => self.history.unissued.push((self.now, who)),
+            },
             Fault::Mend(core) => self.heal_core(&core),
             Fault::Hostile(who, kind) => self.become_hostile(self.resolve(who)?, kind, index),
         }

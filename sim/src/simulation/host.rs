@@ -37,6 +37,8 @@ pub(super) struct Process {
     pub(super) started: bool,
     /// The node was asked to leave and has not announced it yet.
     pub(super) is_leaving: bool,
+    /// It drains only because it was asked to leave.
+    pub(super) drains_to_leave: bool,
     /// Set if the process exits on its own rather than crashing.
     pub(super) stop_reason: Option<&'static str>,
     /// Its node has halted, so it sends nothing more, not even a goodbye.

@@ -79,12 +79,13 @@ use crate::checkers::durable_state::vote_of;
 use crate::checkers::{Checkers, Verdict, Violation};
 use crate::engine::{Due, ProcessDue, Queue, memory};
 use crate::host_state::StateFactory;
-use crate::margins::READERS_BEGIN;
+use crate::margins::{self, READERS_BEGIN};
 use crate::marks::Marks;
 use crate::network::{Conn, Network};
-use crate::plan::{CrashPoint, Plan};
+use crate::plan::{CrashPoint, NodeCommand, Plan};
 use crate::record::{Record, Step, What};
 use crate::report::{Report, Totals};
+use crate::span::Span;
 use crate::steps::Kind;
 use crate::timeline;
 use crate::trace::{StableHasher, Trace};
@@ -354,6 +355,8 @@ impl Simulation {
                     self.execute_pending_crash(host);
                 }
             }
+            ProcessDue::Leave { fault } => self.leave_when_drained(host, fault),
+            ProcessDue::EndDrain => self.send_command(host, &NodeCommand::EndDrain),
             ProcessDue::Transfer => self.on_transfer(host),
             ProcessDue::SlowWorkDone { number } => self.on_slow_work_done(host, number),
             ProcessDue::DialFailed { dial, is_refused } => {
@@ -385,13 +388,19 @@ impl Simulation {
         self.totals.all_serve_after_ns = progress.all_serve_after(live);
         let (draws, trace) = (self.last_draws(), self.trace.hash());
         let timeline = self.record.as_deref().map(timeline::all);
+        let mut warnings = margins::warnings(&self.plan);
+        if self.totals.acknowledged > 0 && self.clients.are_done() {
+            let done = self.now - self.totals.unacknowledged_for(self.now);
+            let done = Span::from_ms(done.div_ceil(1_000_000));
+            warnings.extend(margins::fault_after_last_request(&self.plan, done));
+        }
         let report = Report {
             name: self.plan.name.clone(),
             seed: self.plan.seed,
             trace: format!("{trace:016x}"),
             fingerprint: format!("{trace:016x}-{:08x}", draws >> 32),
             expectations: self.verdicts(),
-            warnings: crate::margins::warnings(&self.plan),
+            warnings,
             violation: self.violation,
             totals: self.totals,
             marks: self.marks,

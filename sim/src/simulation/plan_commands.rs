@@ -6,24 +6,40 @@ use quorate_core::control::Command::{AdmitNode, RaiseLevel, RemoveNode};
 use quorate_core::control::{self, PlacementCommand, RestartSchedule};
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Ticket};
 use quorate_core::level::Level;
-use quorate_core::node::{Answer, Command, Refusal};
+use quorate_core::node::{Answer, Command, Refusal, View};
 use quorate_core::payload::Payload;
 use quorate_core::voters::VoterChange;
 
-use super::host::Condition;
+use super::host::{Condition, Host};
+use super::restarts::HAND_OVER_AGAIN;
 use super::{Simulation, proposal};
+use crate::checkers::bounds::ns;
+use crate::engine::ProcessDue;
 use crate::marks::Mark;
 use crate::plan::{Fault, NodeCommand};
+use crate::span::Span;
 
 /// The ticket of a plan's command is this prefix plus the index of its fault.
 const TICKETS: u64 = 0xffff << 48;
 
-/// How long each node may take in a rolling restart.
+/// How long each node may take in a rolling restart, unless the plan names a timeout.
 pub(crate) const RESTART_MS: u64 = 3_000;
 
 /// Whether a ticket belongs to a command of the plan rather than of a workload.
 pub(crate) fn is_plan_ticket(ticket: Ticket) -> bool {
     ticket.0 & TICKETS == TICKETS
+}
+
+fn ticket_of(fault: usize) -> Ticket {
+    Ticket(TICKETS | fault as u64)
+}
+
+/// Whether the leader could move a node's sessions to another member.
+fn can_hand_over(view: View<'_>) -> bool {
+    let (me, placement) = (view.me().node, view.control().state().placement());
+    let mut live = view.membership().members().filter(|it| it.state.is_live());
+    placement.pause.is_none()
+        && live.any(|it| it.node != me && !it.is_witness && !placement.is_draining(it.peer()))
 }
 
 /// The result of a command of the plan.
@@ -47,17 +63,53 @@ impl Simulation {
                 self.end_work(&role, self.expected_epoch(index, &role, *epoch));
             }
         }
-        if let (NodeCommand::Leave, Some(process)) = (asked, &mut self.hosts[index].process) {
-            process.is_leaving = true;
-        }
-        if let NodeCommand::Drain = asked {
+        if let NodeCommand::Leave = asked {
+            self.drain_before_leave(index);
+            return self.leave_when_drained(index, fault);
+        } else if let NodeCommand::Drain = asked {
             self.checkers.drains(self.hosts[index].id);
         } else if let NodeCommand::PausePlacement(lasts) = asked {
             self.checkers.pauses(lasts.ns());
         }
-        let ticket = Ticket(TICKETS | fault as u64);
         let command = self.command_of(index, asked);
-        self.command(index, ticket, command);
+        self.command(index, ticket_of(fault), command);
+    }
+
+    /// Like the runtime's `leave`, this begins a drain if the cluster holds sessions.
+    fn drain_before_leave(&mut self, index: usize) -> Option<()> {
+        let view = self.hosts[index].view()?;
+        let (peer, state) = (view.me(), view.control().state());
+        if state.buckets().is_started() && can_hand_over(view) {
+            let is_new = state.placement().draining.get(&peer.node) != Some(&peer.boot);
+            self.hosts[index].process.as_mut()?.drains_to_leave |= is_new;
+            self.send_command(index, &NodeCommand::Drain);
+        }
+        Some(())
+    }
+
+    /// Asks the node to leave once it has handed its sessions over, or cannot do that in time.
+    pub(super) fn leave_when_drained(&mut self, index: usize, fault: usize) {
+        let host = &self.hosts[index];
+        let end = self.plan.faults[fault].at.ns() + ns(host.config.membership.leave_timeout);
+        let must_wait = host.view().is_some_and(|view| {
+            let state = view.control().state();
+            let is_drained = state.placement().is_draining(view.me()) && !self.has_sessions(index);
+            state.buckets().is_started() && !is_drained && can_hand_over(view)
+        });
+        if must_wait && self.now < end {
+            let at = self.now + HAND_OVER_AGAIN.ns();
+            return self.push_for(index, at, ProcessDue::Leave { fault });
+        }
+        if let Some(process) = &mut self.hosts[index].process {
+            process.is_leaving = true;
+            self.planned_change_at = Some(self.now);
+            self.command(index, ticket_of(fault), Command::Leave);
+        }
+    }
+
+    /// Gives a node a command whose answer no expectation sees.
+    pub(super) fn send_command(&mut self, index: usize, command: &NodeCommand) {
+        self.command(index, Ticket(0), self.command_of(index, command));
     }
 
     /// Why the runtime would refuse a command before its node gets it. Like `switch_over`, it does
@@ -152,9 +204,9 @@ impl Simulation {
                 })
             }
             NodeCommand::RaiseLevel(to) => proposal(RaiseLevel { to: Level(*to) }),
-            NodeCommand::RollingRestart => {
-                place(PlacementCommand::BeginRestart(self.restart_order(index)))
-            }
+            NodeCommand::RollingRestart(timeout) => place(PlacementCommand::BeginRestart(
+                self.restart_order(index, *timeout),
+            )),
             NodeCommand::PausePlacement(lasts) => place(PlacementCommand::Pause {
                 lasts: Duration::from_nanos(lasts.ns()),
             }),
@@ -180,14 +232,14 @@ impl Simulation {
     }
 
     /// A rolling restart of all members that the node considers alive or suspects.
-    fn restart_order(&self, index: usize) -> RestartSchedule {
+    fn restart_order(&self, index: usize, timeout: Option<Span>) -> RestartSchedule {
         let members = self.hosts[index].view().map(|it| it.membership().members());
         let alive = members.into_iter().flatten();
         let alive = alive.filter(|member| member.state.is_live());
         RestartSchedule {
             nodes: alive.map(|member| member.peer()).collect(),
             verify: Duration::from_millis(500),
-            timeout: Duration::from_millis(RESTART_MS),
+            timeout: Duration::from_nanos(timeout.unwrap_or(Span::from_ms(RESTART_MS)).ns()),
         }
     }
 
@@ -238,6 +290,13 @@ impl Simulation {
             self.marks.hit(Mark::Departure);
         } else if let Err(Refusal::StillVotes { .. } | Refusal::OnlyBridge) = answer {
             self.marks.hit(Mark::DepartureRefused);
+            if let Some(process) = &mut self.hosts[index].process
+                && std::mem::take(&mut process.drains_to_leave)
+            {
+                // The node may lack the quorum to end its drain.
+                self.checkers.drains(Host::id_of(index));
+                self.push_for(index, self.now, ProcessDue::EndDrain);
+            }
         }
         let fault = usize::try_from(ticket.0 & !TICKETS).unwrap_or(usize::MAX);
         self.record_result(fault, result);

@@ -87,6 +87,7 @@ impl Simulation {
             clock: Clock::new(self.now, host.ppm),
             started: false,
             is_leaving: false,
+            drains_to_leave: false,
             stop_reason: None,
             has_halted: false,
             armed: NEVER,

@@ -18,7 +18,7 @@ const DOWN: Span = Span::from_ms(200);
 const DETECTION_DELAY: Span = Span::from_ms(50);
 
 /// How often a drained host hands over the sessions that are left.
-const HAND_OVER_AGAIN: Span = Span::from_ms(100);
+pub(super) const HAND_OVER_AGAIN: Span = Span::from_ms(100);
 
 impl Simulation {
     /// Reacts to a rolling restart notice. Returns whether the process ends.

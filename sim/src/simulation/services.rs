@@ -687,13 +687,17 @@ impl Simulation {
 
     /// Asks the machine of a drained node to hand its sessions over. False when none are left.
     pub(super) fn hand_over_sessions(&mut self, index: usize) -> bool {
-        let status = self.sessions_of(index).map(|it| it.status(Time::ZERO));
-        let has_any = status.is_some_and(|it| !it.is_handed_over(true));
-        let view = self.hosts[index].view();
+        let (has_any, view) = (self.has_sessions(index), self.hosts[index].view());
         if has_any && view.is_some_and(|it| it.control().state().placement().pause.is_none()) {
             self.queue_service_input(index, Input::Sessions(sessions::Input::HandOver));
         }
         has_any
+    }
+
+    /// Whether a host owns sessions or keeps their backups.
+    pub(super) fn has_sessions(&self, index: usize) -> bool {
+        let status = self.sessions_of(index).map(|it| it.status(Time::ZERO));
+        status.is_some_and(|it| !it.is_handed_over(true))
     }
 
     fn sessions_of(&self, index: usize) -> Option<&Sessions> {

@@ -416,7 +416,7 @@ impl<'a> Chaos<'a> {
         let (who, command) = (self.who(), self.command());
         let over = at + self.present.len() as u64 * RESTART_MS;
         match self.random.chance(150) && over < self.faults_end_ms {
-            true => Fault::Ask(Who::LEADER, NodeCommand::RollingRestart),
+            true => Fault::Ask(Who::LEADER, NodeCommand::RollingRestart(None)),
             false => Fault::Ask(who, command),
         }
     }
