@@ -237,19 +237,22 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
             }
             (primary.node, Order::SwitchOver(named))
         }
-        "/failover" => return node.accept_loss(named.ok_or("which node?")?).await,
+        "/failover" => {
+            let named = named.ok_or("which node?")?;
+            // Otherwise the cluster would wait for it, even if the last primary returns.
+            check_is_up(node, named).await?;
+            return node.accept_loss(named).await;
+        }
         "/restart" => (named.unwrap_or(node.me), Order::Restart),
         "/reinitialize" => (named.unwrap_or(node.me), Order::Reinitialise),
         _ => return Err("there is no such order".into()),
     };
     let decided = node.decided();
     let is_primary = decided.primary.is_some_and(|(last, _)| last == to);
-    let alive = node.manager.get_alive_members().await?;
     if order == Order::Reinitialise && is_primary {
         return Err(format!("{to} is the primary, so it has nothing to copy").into());
-    } else if to != node.me && !alive.iter().any(|it| it.node == to) {
-        return Err(format!("{to} is down").into());
     }
+    check_is_up(node, to).await?;
     // This node may not have applied the last promotion yet.
     let latest = node.decisions.read(Decisions::clone).await?;
     let epoch = node.role.state().unwrap_or_default().epoch;
@@ -302,6 +305,12 @@ async fn order(node: &Node, path: &str, name: Option<&str>) -> Result<(), Failur
         }
     }
     Ok(())
+}
+
+async fn check_is_up(node: &Node, other: NodeId) -> Result<(), Failure> {
+    let alive = node.manager.get_alive_members().await?;
+    let is_up = other == node.me || alive.iter().any(|it| it.node == other);
+    is_up.ok_or_else(|| format!("{other} is down").into())
 }
 
 /// The members as a table.

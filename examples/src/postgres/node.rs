@@ -329,6 +329,10 @@ impl Node {
         loop {
             let mut status = statuses.borrow_and_update().clone();
             status.is_empty = !self.server.has_data();
+            if status.is_primary && !self.server.accepts() {
+                // It stays the primary while it restarts, or was stopped during a pause.
+                status.state = State::Stopped;
+            }
             let is_published = published.as_ref().is_some_and(|old: &Status| {
                 let mut new = status.clone();
                 if at.elapsed() < PUBLISH_INTERVAL {

@@ -790,6 +790,8 @@ impl Server {
         }
         let source = self.address_of(Some(source), "copy");
         program.args(["-X", "stream", "-c", "fast", "-d", &source]);
+        // No commit waits for a copy, and one that times out begins again from its first byte.
+        program.env("PGOPTIONS", "-c wal_sender_timeout=60s");
         for warning in succeeded(&mut program).await?.lines() {
             log!("pg_basebackup: {warning}");
         }
