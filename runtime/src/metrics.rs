@@ -36,7 +36,7 @@ metrics! {
         connections_refused: Counter in Communication,
         /// Streams open now, in both directions.
         active_streams: Gauge in Communication,
-        /// Open connections.
+        /// Open connections with nodes, clients and operators.
         connections: Gauge in Communication,
         /// The time until this node's certificate expires.
         certificate_left_seconds: Gauge in Communication,
@@ -117,11 +117,8 @@ impl Metrics {
         sum.queue_delay = totals.sessions.queue_delay;
         sum.bytes_sent = totals.bytes_sent;
         sum.bytes_received = totals.bytes_received;
-        for peer in context.directory.all() {
-            let (_, streams) = peer.session_stats();
-            sum.active_streams += streams as u64;
-            sum.connections += peer.connections().len() as u64;
-        }
+        sum.active_streams = totals.streams;
+        sum.connections = totals.connections;
         sum
     }
 }

@@ -214,7 +214,8 @@ metrics! {
         affinity_hits: Counter in Balance,
         /// Requests that went to another data centre.
         cross_datacenter_routes: Counter in Balance,
-        /// Times that an affinity key moved, because its node was gone, draining or unhealthy.
+        /// Times that an affinity key moved, because its node was gone, draining or unhealthy, or
+        /// could not serve the request.
         rebalances: Counter in Balance,
         /// The recent load of the busiest node, in permille of its fair share by capacity: 1000 is
         /// fair. 0 while there are too few requests to tell. All live nodes have a share, even
@@ -338,8 +339,9 @@ impl Router {
     ) -> Result<RoutedTarget, NoTarget> {
         let now = (self.clock)();
         let is_hot = self.count(request, now, hot);
-        let known = request.affinity.filter(|_| !is_hot && tried.is_none());
-        let known = known.and_then(|key| lock(&self.affinity).find(now, key));
+        let key = request.affinity.filter(|_| !is_hot);
+        let before = key.and_then(|key| lock(&self.affinity).find(now, key));
+        let known = before.filter(|_| tried.is_none());
         let chosen = self.ask(
             known.map_or_else(|| kind(request), |_| STICKY),
             |routes, turn| {
@@ -357,7 +359,7 @@ impl Router {
         match &chosen {
             // The key keeps its node for the tables that are not hot.
             Ok(chosen) if is_hot && chosen.epoch.is_none() => {}
-            Ok(chosen) => self.remember(request, now, known, chosen.peer),
+            Ok(chosen) => self.remember(request, now, before, chosen.peer),
             Err(_) => drop(self.counts.failures.fetch_add(1, Ordering::Relaxed)),
         }
         chosen
@@ -607,6 +609,19 @@ mod tests {
         let router = router(3);
         let read = |nth: u64| read_with_affinity(&router, "orders", nth / 2);
         assert_eq!((0..100).map(read).filter(|it| it.0 == 2).count(), 50);
+    }
+
+    #[test]
+    fn retry_that_moves_an_affinity_counts_as_a_rebalance() {
+        let router = router(3);
+        let first = read_with_affinity(&router, "customers", 7);
+        let request = Request {
+            affinity: Some(7),
+            ..Request::read("customers")
+        };
+        let second = router.pick(&request, Some([first; 2]), &mut Vec::new());
+        assert_ne!(second.expect("two are left").forget(), first);
+        assert_eq!(router.metrics().rebalances, 1);
     }
 
     #[test]

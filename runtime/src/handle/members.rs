@@ -317,7 +317,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         if !matches!(error, Error::Refused(Refusal::Unknown)) {
             return error;
         }
-        let problems = self.health_check().await.problems;
+        let problems = self.health().await.problems;
         Error::NoDecision { problems }
     }
 }

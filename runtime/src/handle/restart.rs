@@ -73,7 +73,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             self.commit(control::Command::Placement(drain)).await
         };
         let Some(decided) = runtime.within(timeout, decided).await else {
-            let problems = self.health_check().await.problems;
+            let problems = self.health().await.problems;
             return Err(Error::NoDecision { problems });
         };
         let (index, _) = decided?;

@@ -126,13 +126,20 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Returns the cluster's health, with advice for each problem. If the node is not running, the
     /// result reports that as the problem. Dropping the future changes nothing.
     pub async fn health_check(&self) -> HealthCheckResult {
+        let result = self.health().await;
+        if let Ok(context) = self.context() {
+            context.checks.count(result.status == HealthStatus::Healthy);
+        }
+        result
+    }
+
+    /// As [`health_check`](Self::health_check), but the metrics do not count it.
+    pub(super) async fn health(&self) -> HealthCheckResult {
         let looked = async {
             let view = self.view_after_yield().await?;
-            let context = &self.running()?.context;
+            let context = self.context()?;
             let left = context.access.settings().expires_soon();
-            let result = HealthCheckResult::of(&view, left, &context.host_problems());
-            context.checks.count(result.status == HealthStatus::Healthy);
-            Ok(result)
+            Ok(HealthCheckResult::of(&view, left, &context.host_problems()))
         };
         looked
             .await

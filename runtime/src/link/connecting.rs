@@ -462,7 +462,9 @@ async fn serve<S: Runtime>(task: &mut ConnectionTask<S>, socket: Socket<S>) -> C
     if peer.external().is_none() {
         return task.run(socket).await;
     }
-    let kept = supervise(task.context.clone(), peer.clone());
+    let context = task.context.clone();
+    let _counted = (context.directory).count_external(task.connection.id(), peer.clone());
+    let kept = supervise(context.clone(), peer.clone());
     let keeping = async {
         kept.await;
         std::future::pending().await

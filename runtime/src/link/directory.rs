@@ -1,6 +1,7 @@
 //! The other nodes, for the host's traffic.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -22,6 +23,8 @@ pub(crate) struct Directory {
 #[derive(Debug, Default)]
 struct Peers {
     by_node: BTreeMap<NodeId, Arc<Peer>>,
+    /// The connected clients and operators, which are here only for the metrics.
+    externals: BTreeMap<LinkId, Arc<Peer>>,
     /// The counters of forgotten peers, so that no counter of the node decreases.
     forgotten: Totals,
     /// The highest id of a session with a forgotten peer.
@@ -34,6 +37,8 @@ pub(crate) struct Totals {
     pub(crate) sessions: SessionStats,
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
+    pub(crate) streams: u64,
+    pub(crate) connections: u64,
 }
 
 impl Totals {
@@ -95,14 +100,27 @@ impl Directory {
         }
     }
 
-    /// The counters of all peers, forgotten ones included.
+    /// Includes a client or an operator in the totals. Its counters stay when the guard is dropped.
+    pub(super) fn count_external(&self, link: LinkId, peer: Arc<Peer>) -> impl Sized {
+        self.lock().externals.insert(link, peer.clone());
+        DropGuard::new(peer, move |peer| {
+            let mut peers = self.lock();
+            peers.externals.remove(&link);
+            peers.forgotten.add(&peer);
+        })
+    }
+
+    /// The counters of all peers, forgotten ones included, and what is open now.
     pub(crate) fn totals(&self) -> Totals {
         let peers = self.lock();
         let mut totals = peers.forgotten;
-        let known: Vec<_> = peers.by_node.values().cloned().collect();
+        let known = peers.by_node.values().chain(peers.externals.values());
+        let known: Vec<_> = known.cloned().collect();
         drop(peers);
         for peer in known {
             totals.add(&peer);
+            totals.streams += peer.session_stats().1 as u64;
+            totals.connections += peer.connections().len() as u64;
         }
         totals
     }

@@ -266,6 +266,21 @@ async fn configuration_and_host_restrict_client_rights<S: Runtime>() {
     node.shutdown().await;
 }
 
+async fn metrics_count_a_client_and_keep_its_traffic_after_it_has_gone<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let node = test_cluster.started::<S>(1, 1).await;
+    let client = connect(&test_cluster, "client-billing", &node).await;
+    client.status().await.expect("read");
+    let before = node.get_all_metrics();
+    assert_eq!(before.connections, 1);
+    assert!(before.messages_received > 0 && before.bytes_received > 0);
+    drop(client);
+    let is_gone = |_: &_| Some(node.get_all_metrics()).filter(|it| it.connections == 0);
+    let after = wait_for_status(&node, is_gone).await;
+    assert!(after.bytes_received >= before.bytes_received);
+}
+
 async fn client_validates_and_uses_its_transport_config<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let identity = identity(&TestCluster::new(directory.path()), "client-billing");
@@ -469,6 +484,7 @@ on_both_runtimes!(
     restored_right_to_send_reaches_a_connected_client,
     allow_only_in_code_does_not_widen_the_file,
     client_validates_and_uses_its_transport_config,
+    metrics_count_a_client_and_keep_its_traffic_after_it_has_gone,
     client_reaches_hosts_and_writes_under_a_role,
     client_cannot_join_vote_or_change_the_cluster,
     operator_changes_voters_and_the_leader,

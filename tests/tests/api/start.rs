@@ -640,6 +640,8 @@ async fn failed_disk_halts_the_node_for_good() {
     .await;
     disk.is_broken.store(false, Ordering::SeqCst);
     assert_matches!(node.status().await, Err(Error::Halted { .. }));
+    node.health_check().await;
+    assert_eq!(node.get_all_metrics().failed_checks, 1);
     node.shutdown().await;
 }
 
