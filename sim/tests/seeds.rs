@@ -55,6 +55,15 @@ fn cluster_recovers_after_joining_nodes_crash_with_stalled_disks() {
     assert_eq!(des::run(&plan, Options::default()).violation, None);
 }
 
+/// With so small a backlog, the first placement takes over 10 s.
+#[test]
+fn sessions_are_not_expected_to_open_before_their_buckets_are_placed() {
+    let text = "nodes 2\nconfig raft.uncommitted_bytes_max 306\nnetwork latency 20ms..24ms\n\
+                disk sync 20ms\nclients none\nzombies none\nsessions 8\nheal at 1s\nend at 30s";
+    let report = des::run(&Plan::from_text("slow", text).unwrap(), Options::default());
+    assert_eq!(report.violation, None);
+}
+
 #[test]
 fn owner_and_backup_that_leave_together_hand_their_sessions_over() {
     let text = "nodes 5\nvoters 3\nconfig voter_management.target 0\nsessions 20\n\
@@ -88,6 +97,17 @@ fn rolling_restart_on_a_slow_network_finishes_with_a_longer_timeout() {
     let text = "nodes 3\npreset wan\nnetwork latency 100ms..150ms\nsessions 3\n\
                 at 15s rolling restart timeout 30s\nexpect rolling restarts 1\nend at 70s";
     let report = des::run(&Plan::from_text("wan", text).unwrap(), Options::default());
+    assert!(report.is_ok(), "{report:?}");
+}
+
+#[test]
+fn rolling_restart_does_not_stop_the_only_bridge() {
+    let text = "nodes 3\nat 3s cut n1 <-> n3\nat 20s rolling restart\n\
+                expect running n2 for 15s\nexpect rolling restarts 0\nend at 40s";
+    let report = des::run(
+        &Plan::from_text("bridge", text).unwrap(),
+        Options::default(),
+    );
     assert!(report.is_ok(), "{report:?}");
 }
 

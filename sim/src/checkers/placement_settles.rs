@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use quorate_core::control::sessions::BUCKETS;
 use quorate_core::control::{Placement, State};
 use quorate_core::id::{LogIndex, Peer, RoleName};
 use quorate_core::node::View;
@@ -83,6 +84,10 @@ pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
             let holder = holder.map_or("no node".to_string(), |it| it.to_string());
             return work(format!("{holder} holds {}", spec.name), lease + lease / 10);
         }
+    }
+    let placed = state.buckets().all().len();
+    if state.buckets().is_started() && placed < BUCKETS.into() && !able.is_empty() {
+        return work(format!("only {placed} buckets are placed"), Duration::ZERO);
     }
     let runs = |peer: Peer| running.iter().any(|it| it.me() == peer);
     if let Some(what) = misplaced_bucket(state, able.len(), runs, is_able) {

@@ -46,7 +46,11 @@ impl Simulation {
         };
         let (me, placement) = (view.me(), view.control().state().placement());
         let is_due = restart.is_some() && placement.restart_of(me).map(|it| it.id) == restart;
-        let must_wait = !is_due || placement.pause.is_some();
+        // As in the runtime, a node does not stop if that could end the quorum.
+        let must_wait = !is_due
+            || placement.pause.is_some()
+            || view.is_only_bridge()
+            || !view.status().has_quorum;
         if placement.is_draining(me) && (self.hand_over_sessions(index) || must_wait) {
             let at = self.now + HAND_OVER_AGAIN.ns();
             self.push_for(index, at, ProcessDue::Drain { restart });
