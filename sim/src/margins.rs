@@ -76,7 +76,7 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
     let counts_sessions = |it: &Claim| matches!(it, Claim::Count(Count::SessionsLost, ..));
     if workload.sessions.is_some() {
         let late = fault_after(plan, stop, counts_sessions);
-        warnings.extend(late.map(|it| format!("{it} loses no session: sessions stop at {margin}")));
+        warnings.extend(late.map(|it| format!("{it} hits no sessions: sessions stop at {margin}")));
     } else if plan.expect.iter().any(|it| counts_sessions(&it.claim)) {
         warnings.push("`sessions lost` stays 0 without a line such as `sessions 4`".into());
     }

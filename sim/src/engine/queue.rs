@@ -11,7 +11,7 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-use quorate_core::id::{LinkId, LogIndex, Peer};
+use quorate_core::id::{LinkId, LogIndex, Peer, Ticket};
 use quorate_core::seed::{Random, Seed, Stream};
 
 /// A slot of the ring is 2^23 ns wide, about 8 ms.
@@ -81,7 +81,7 @@ pub(crate) enum ProcessDue {
     /// A host that this fault has asked to leave checks whether its sessions are handed over.
     Leave { fault: usize },
     /// The host ends the drain of a leave that was refused.
-    EndDrain,
+    EndDrain { leave: Ticket },
     /// The host begins a transfer between accounts.
     Transfer,
     /// The host is done with the slow work on a transaction that has this number.

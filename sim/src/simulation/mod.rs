@@ -82,7 +82,7 @@ use crate::host_state::StateFactory;
 use crate::margins::{self, READERS_BEGIN};
 use crate::marks::Marks;
 use crate::network::{Conn, Network};
-use crate::plan::{CrashPoint, NodeCommand, Plan};
+use crate::plan::{CrashPoint, Plan};
 use crate::record::{Record, Step, What};
 use crate::report::{Report, Totals};
 use crate::span::Span;
@@ -356,7 +356,7 @@ impl Simulation {
                 }
             }
             ProcessDue::Leave { fault } => self.leave_when_drained(host, fault),
-            ProcessDue::EndDrain => self.send_command(host, &NodeCommand::EndDrain),
+            ProcessDue::EndDrain { leave } => self.end_drain(host, leave),
             ProcessDue::Transfer => self.on_transfer(host),
             ProcessDue::SlowWorkDone { number } => self.on_slow_work_done(host, number),
             ProcessDue::DialFailed { dial, is_refused } => {

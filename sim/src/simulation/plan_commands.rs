@@ -10,7 +10,7 @@ use quorate_core::node::{Answer, Command, Refusal, View};
 use quorate_core::payload::Payload;
 use quorate_core::voters::VoterChange;
 
-use super::host::{Condition, Host};
+use super::host::Condition;
 use super::restarts::HAND_OVER_AGAIN;
 use super::{Simulation, proposal};
 use crate::checkers::bounds::ns;
@@ -21,6 +21,8 @@ use crate::span::Span;
 
 /// The ticket of a plan's command is this prefix plus the index of its fault.
 const TICKETS: u64 = 0xffff << 48;
+/// Added to the ticket of a refused leave, for the command that ends its drain.
+const ENDS_DRAIN: u64 = 1 << 47;
 
 /// How long each node may take in a rolling restart, unless the plan names a timeout.
 pub(crate) const RESTART_MS: u64 = 3_000;
@@ -82,7 +84,10 @@ impl Simulation {
         if state.buckets().is_started() && can_hand_over(view) {
             let is_new = state.placement().draining.get(&peer.node) != Some(&peer.boot);
             self.hosts[index].process.as_mut()?.drains_to_leave |= is_new;
-            self.send_command(index, &NodeCommand::Drain);
+            self.propose(
+                index,
+                control::Command::Placement(PlacementCommand::Drain { peer }),
+            );
         }
         Some(())
     }
@@ -107,9 +112,10 @@ impl Simulation {
         }
     }
 
-    /// Gives a node a command whose answer no expectation sees.
-    pub(super) fn send_command(&mut self, index: usize, command: &NodeCommand) {
-        self.command(index, Ticket(0), self.command_of(index, command));
+    /// Ends the drain of a leave that was refused.
+    pub(super) fn end_drain(&mut self, index: usize, leave: Ticket) {
+        let command = self.command_of(index, &NodeCommand::EndDrain);
+        self.command(index, Ticket(leave.0 | ENDS_DRAIN), command);
     }
 
     /// Why the runtime would refuse a command before its node gets it. Like `switch_over`, it does
@@ -293,10 +299,11 @@ impl Simulation {
             if let Some(process) = &mut self.hosts[index].process
                 && std::mem::take(&mut process.drains_to_leave)
             {
-                // The node may lack the quorum to end its drain.
-                self.checkers.drains(Host::id_of(index));
-                self.push_for(index, self.now, ProcessDue::EndDrain);
+                self.push_for(index, self.now, ProcessDue::EndDrain { leave: ticket });
             }
+        } else if ticket.0 & ENDS_DRAIN != 0 && result.is_err() {
+            // Like a real node, it may keep draining.
+            self.checkers.drains(self.hosts[index].id);
         }
         let fault = usize::try_from(ticket.0 & !TICKETS).unwrap_or(usize::MAX);
         self.record_result(fault, result);
