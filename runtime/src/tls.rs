@@ -355,7 +355,7 @@ impl Session {
             return Err(error.clone());
         }
         let new = received.get(self.retained..).unwrap_or_default();
-        let whole = self.retained + whole_records_len(new);
+        let whole = whole_records_len(new).map(|len| self.retained + len);
         let mut taken = 0;
         let phase = loop {
             let unread = &mut received[taken..];
@@ -371,18 +371,22 @@ impl Session {
                 }
             }
         };
-        self.retained = whole.saturating_sub(taken);
-        // rustls retains a record that holds a fragment of a handshake message, even an empty one.
-        // It then keeps an offset into `received`, and would panic in `write`, which passes no
-        // bytes. After the handshake no honest peer splits such a message.
-        let is_split = phase == Phase::Open && !self.is_peer_closed && self.retained > 0;
-        if is_split || self.retained > RETAINED_MAX {
-            let error = Error::General(match is_split {
-                true => "part of a handshake message after the handshake".into(),
-                false => "the records of a handshake message are too long".into(),
-            });
-            self.end = Some(error.clone());
-            return Err(error);
+        self.retained = whole.unwrap_or(0).saturating_sub(taken);
+        let problem = if whole.is_none() {
+            // After an offer of early data, rustls tries to decrypt all of them again in each call.
+            Some("an empty record")
+        } else if phase == Phase::Open && !self.is_peer_closed && self.retained > 0 {
+            // rustls retains a record that holds a fragment of a handshake message, even an empty
+            // fragment. It then keeps an offset into `received`, and would panic in `write`, which
+            // passes no bytes. After the handshake no honest peer splits such a message.
+            Some("part of a handshake message after the handshake")
+        } else if self.retained > RETAINED_MAX {
+            Some("the records of a handshake message are too long")
+        } else {
+            None
+        };
+        if let Some(problem) = problem {
+            return Err(self.end.insert(Error::General(problem.into())).clone());
         }
         if matches!(operation, WriteOp::Close) {
             self.end = Some(Error::General("the session is closed".into()));
@@ -409,15 +413,19 @@ impl Session {
     }
 }
 
-/// The length of the complete TLS records that `bytes` begin with (RFC 8446 §5.1).
-fn whole_records_len(bytes: &[u8]) -> usize {
+/// The length of the complete TLS records that `bytes` begin with; `None` if one of them is empty,
+/// which TLS 1.3 rules out (RFC 8446 §5.1, §5.2).
+fn whole_records_len(bytes: &[u8]) -> Option<usize> {
     let mut rest = bytes;
     while let Some((&[_, _, _, high, low], body)) = rest.split_first_chunk()
         && let Some(next) = body.get(usize::from(u16::from_be_bytes([high, low]))..)
     {
+        if next.len() == body.len() {
+            return None;
+        }
         rest = next;
     }
-    bytes.len() - rest.len()
+    Some(bytes.len() - rest.len())
 }
 
 impl Side {
@@ -859,6 +867,26 @@ mod tests {
         let records = [22, 3, 1, 0, 1, 0].repeat(20_000);
         assert_eq!(server.shake(&records), Ok(Phase::Handshaking));
         assert!(server.shake(&records).is_err());
+    }
+
+    #[test]
+    fn empty_records_after_an_offer_of_early_data_fail_the_session() {
+        let settings = settings(&issuer(), "n2.test.quorate");
+        let mut client = Party::new(settings.client());
+        client.shake(&[]).expect("in order");
+        let mut hello = client.take_output();
+        // The extensions follow the random bytes, the session id, the suites and the compression.
+        let suites = 44 + usize::from(hello[43]);
+        let extensions = suites + 2 + usize::from(hello[suites + 1]) + 2;
+        let early_data = [0, 42, 0, 0];
+        hello.extend(early_data);
+        for at in [3, 7, extensions] {
+            let len = u16::from_be_bytes([hello[at], hello[at + 1]]) + 4;
+            hello[at..at + 2].copy_from_slice(&len.to_be_bytes());
+        }
+        let mut server = Party::new(settings.server());
+        assert_eq!(server.shake(&hello), Ok(Phase::Handshaking));
+        assert!(server.shake(&[23, 3, 3, 0, 0].repeat(100)).is_err());
     }
 
     #[test]
