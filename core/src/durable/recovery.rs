@@ -28,6 +28,9 @@ use crate::replicated::{kept_apart, saved_index};
 use crate::voters::Voters;
 use crate::wire::codec;
 
+/// This many empty entries fit into a record.
+const ENTRIES_PER_RECORD: usize = 32_768;
+
 /// The generation that a log belongs to. `state` is the control state at its beginning.
 #[must_use]
 pub fn generation(state: &State, log: &Recovered) -> Generation {
@@ -56,14 +59,16 @@ pub fn recover(loaded: &Loaded, node: NodeId, generation: Generation) -> Vec<Wri
         data: encode(generation, RequestId(2), Command::AdmitNode { node }),
         voters: None,
     };
-    let (last, entries) = (admission.index, [first, admission].into());
-    let (mut writer, lsn) = (Writer::after(loaded), loaded.last.next());
+    let padding = padding(log, term, admission.index);
+    let mut entries = [first, admission].into_iter().chain(padding).peekable();
+    let (mut writer, mut lsn) = (Writer::after(loaded), loaded.last.next());
     let hard_state = raft::Record::HardState { term, vote: None };
     writer.push(lsn, &Record::Raft(hard_state));
-    let append = raft::Record::Append { entries };
-    let records = [append].into_iter().chain(padding(log, term, last));
-    for (lsn, record) in (lsn.next().0..).map(Lsn).zip(records) {
-        writer.push(lsn, &Record::Raft(record));
+    // The padding shares its record with the first entry, so that a crash does not part them.
+    while entries.peek().is_some() {
+        let entries = entries.by_ref().take(ENTRIES_PER_RECORD).collect();
+        lsn = lsn.next();
+        writer.push(lsn, &Record::Raft(raft::Record::Append { entries }));
     }
     writer.take()
 }
@@ -71,23 +76,17 @@ pub fn recover(loaded: &Loaded, node: NodeId, generation: Generation) -> Vec<Wri
 /// Empty entries from after `last` to the last entry that a replicated state in the snapshot holds.
 /// A state on disk can be newer than the snapshot that contains it. It would skip the commands of
 /// the new generation under those indexes.
-fn padding(log: &Recovered, term: Term, last: LogIndex) -> impl Iterator<Item = raft::Record> {
-    const ENTRIES_PER_RECORD: usize = 32_768;
+fn padding(log: &Recovered, term: Term, last: LogIndex) -> impl Iterator<Item = Entry> {
     let contents = log.snapshot.as_ref().and_then(|it| super::read(it).ok());
     let states = contents.iter().flat_map(|it| it.machines.values());
     let index_of =
         |saved| kept_apart(saved).map_or_else(|| saved_index(saved), |it| Some(it.index));
     let newest = states.filter_map(|saved| index_of(saved)).max();
-    let end = newest.unwrap_or(last).0;
-    let empty = move |index| Entry {
+    (last.next().0..=newest.unwrap_or(last).0).map(move |index| Entry {
         term,
         index: LogIndex(index),
         data: Payload::default(),
         voters: None,
-    };
-    let starts = (last.next().0..=end).step_by(ENTRIES_PER_RECORD);
-    starts.map(move |start| raft::Record::Append {
-        entries: (start..=end).take(ENTRIES_PER_RECORD).map(empty).collect(),
     })
 }
 
@@ -177,6 +176,24 @@ mod tests {
             }
             let log = segments::load(&files).unwrap().durable.raft;
             assert_eq!(log.last(), (log.term, LogIndex(last)));
+        }
+    }
+
+    #[test]
+    fn torn_recovery_begins_no_generation_before_the_state() {
+        let (snapshot, mut files) = (snapshot_with(codec::to_vec(&LogIndex(9))), Vec::new());
+        for write in restore(&snapshot, 1, NodeId(1), Generation(1)) {
+            write.perform(&mut files);
+        }
+        let before = files.last().unwrap().bytes.len();
+        for write in recover(&segments::load(&files).unwrap(), NodeId(1), Generation(2)) {
+            write.perform(&mut files);
+        }
+        while files.last().unwrap().bytes.len() > before {
+            let log = segments::load(&files).unwrap().durable.raft;
+            let is_recovered = generation(&State::default(), &log) == Generation(2);
+            assert_eq!(log.last().1, LogIndex(if is_recovered { 9 } else { 2 }));
+            files.last_mut().unwrap().bytes.pop();
         }
     }
 }
