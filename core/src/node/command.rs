@@ -323,6 +323,9 @@ pub enum Refusal {
          that the partition status names, or add a node that reaches them all"
     )]
     OnlyBridge,
+    /// The node takes no snapshot, because one of its replicated states has halted.
+    #[error("the replicated state `{0}` has halted at this node, so it takes no snapshots")]
+    StateHalted(MachineName),
 }
 
 fn fmt_not_confirmed(

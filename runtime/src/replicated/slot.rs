@@ -508,6 +508,12 @@ impl Slots {
             .collect()
     }
 
+    /// The name of a state that has halted, if there is one.
+    pub(crate) fn halted(&self) -> Option<MachineName> {
+        let halted = self.all().into_iter().find(|it| it.halted.get().is_some());
+        halted.map(|it| it.name.clone())
+    }
+
     /// Committed entries that wait for the states that the host uses.
     pub(crate) fn backlog(&self) -> u64 {
         let all = self.all();

@@ -285,6 +285,13 @@ async fn panic_halts_one_state_and_not_the_node() {
     halted.await;
     assert_eq!(manager.get_all_metrics().states_failed, 1);
     assert_eq!(apply(&other, create("a")).await, Ok(Ok(1)));
+
+    let names = [format!("operator-anna.{CLUSTER}.quorate")];
+    let identity = test_cluster.authority.certificates_for(&names).identity();
+    let operator = Client::<TokioRuntime>::connect(&identity, manager.local_addr()).await;
+    let backup = operator.expect("connected").backup().await;
+    let error = backup.expect_err("a state is missing").to_string();
+    assert!(error.contains("`catalog` has halted"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_core::control;
 use quorate_core::node::access::Right;
-use quorate_core::node::{Answer, Command};
+use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::payload::Payload;
 use quorate_core::wire::codec;
 
@@ -140,6 +140,11 @@ impl ExternalRequest {
     ) -> Option<Vec<u8>> {
         let mut result = match self {
             ExternalRequest::Command(Command::Leave) => drain::leave(&context).await?,
+            ExternalRequest::Command(Command::Backup { offset: 0 })
+                if let Some(state) = context.machines.halted() =>
+            {
+                Err(Refusal::StateHalted(state))
+            }
             // The client cannot confirm the read itself: its next request may reach another node.
             ExternalRequest::Command(backup @ Command::Backup { offset: 0 }) => {
                 match context.command(Command::ConfirmRead).await? {
