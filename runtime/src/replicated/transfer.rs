@@ -131,7 +131,7 @@ pub(crate) fn receive<S: Runtime>(
                     None => Answer::No,
                 },
             };
-            let _repeated = send(&context, &peer, Message::Answer { ticket, answer }).await;
+            answer_at_once(&peer, ticket, answer);
         };
         context.tasks.until_stopped(served).await;
     });
@@ -180,11 +180,11 @@ async fn give<S: Runtime>(
     let mut is_last = false;
     loop {
         let sent = send(context, peer, Message::Answer { ticket, answer }).await;
-        if is_last {
-            break;
-        }
         if sent.is_err() {
             break refuse(peer, ticket);
+        }
+        if is_last {
+            break;
         }
         let asked = context.runtime.within(IDLE_TIMEOUT, next.recv()).await;
         let Some(Ok(next)) = asked else {
@@ -616,7 +616,6 @@ pub(super) async fn fetch<S: Runtime>(
             context.runtime.sleep(ASK_AGAIN).await;
         }
     };
-    slot.is_missing.store(true, Ordering::Relaxed);
     context.tasks.until_stopped(fetched).await
 }
 
