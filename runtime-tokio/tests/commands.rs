@@ -717,6 +717,25 @@ async fn commands_print_json() {
 }
 
 #[tokio::test]
+async fn recording_fetch_does_not_write_through_a_link() {
+    let recordings = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::built(1, |it| it.record(Recording::new(recordings.path()))).await;
+    let has_one = |it: &Value| it[0]["bytes"].as_u64() > Some(0);
+    cluster.ask_until("recording list", "", has_one).await;
+    let listed = cluster.ask("recording list", "-o json").await;
+    let listed = parse(&listed.expect("a list"));
+    let name = listed[0]["name"].as_str().expect("a name");
+    let out = cluster.directory.path();
+    std::fs::write(out.join("other"), "kept").expect("written");
+    std::os::unix::fs::symlink("other", out.join(format!("{name}.part"))).expect("a link");
+    let fetched = cluster.ask("recording fetch", "--out .").await;
+    fetched.expect("fetched");
+    assert_eq!(std::fs::read(out.join("other")).expect("a file"), b"kept");
+    let mode = out.join(name).metadata().expect("a file").permissions();
+    assert_eq!(std::os::unix::fs::PermissionsExt::mode(&mode) & 0o077, 0);
+}
+
+#[tokio::test]
 async fn leader_transfer_moves_leadership_while_events_are_followed() {
     let cluster = Cluster::configured(3, |it| {
         it.raft.election_timeout_min = Duration::from_secs(3);

@@ -216,7 +216,7 @@ fn renew(out: &Path, holders: &[Holder], days: u32) -> Result<String> {
     for (home, serial, certificate) in signed {
         let file = home.join(CERTIFICATE_FILE);
         if let Some(serial) = serial {
-            let copy = home.join(format!("{REPLACED}{}.pem", serial.replace(':', "")));
+            let copy = home.join(format!("{REPLACED}{serial}.pem"));
             let _left_by_a_crash = fs::remove_file(&copy);
             // No readable copy: the owner of the home could have replaced the file with a symbolic
             // link to a secret.
@@ -484,7 +484,7 @@ fn refuse_existing(out: &Path, holders: &[Holder]) -> Result<()> {
 }
 
 /// Creates a new file. A secret one is readable only by its owner from the start.
-fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -> Result<File> {
+pub(crate) fn create(file: &Path, contents: impl AsRef<[u8]>, is_secret: bool) -> Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     if is_secret {

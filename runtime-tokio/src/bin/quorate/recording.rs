@@ -1,6 +1,6 @@
 //! `quorate recording`: lists a node's recordings, and downloads them for replay.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -8,6 +8,7 @@ use clap::Subcommand;
 use quorate_tokio::Client;
 use serde_json::{Value, json};
 
+use crate::certs;
 use crate::cluster::Target;
 use crate::output::{Report, Result};
 
@@ -71,13 +72,9 @@ pub(crate) async fn run(options: &Recording) -> Result<Report> {
         )
         .into());
     }
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true);
+    let _left_by_a_failure = fs::remove_file(&part);
     // It has the cluster's data in the clear.
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let created = options.open(&part);
-    let mut file = created.map_err(|error| format!("{}: {error}", part.display()))?;
+    let mut file = certs::create(&part, [], true)?;
     let mut at = 0;
     while !piece.is_empty() {
         file.write_all(&piece)?;
@@ -91,6 +88,7 @@ pub(crate) async fn run(options: &Recording) -> Result<Report> {
         }
         piece = client.page(&format!("/recordings/{name}/{at}")).await?;
     }
+    file.sync_all()?;
     fs::rename(part, &path)?;
     let text = format!(
         "{}: {at} bytes. See it: cargo sim replay {}\n",
