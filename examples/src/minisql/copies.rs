@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_tokio::{NodeId, Participant, Payload, TransactionId, Vote};
 use tokio::task::block_in_place;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::Failure;
 use crate::protocol::{LOCKED, Part, SqlError, decode};
@@ -16,6 +16,8 @@ use crate::table::Table;
 
 /// How long a transaction waits for each of its tables.
 const LOCK_WAIT: Duration = Duration::from_secs(2);
+/// The pause after a rollback that has failed, as on a full disk.
+const ROLL_BACK_AGAIN: Duration = Duration::from_secs(1);
 
 type Tables = BTreeMap<u64, Arc<Table>>;
 
@@ -142,14 +144,16 @@ impl Copies {
 
 impl Participant for Copies {
     async fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) -> Vote {
-        let prepared = self.try_prepare(transaction, &operations).await;
-        prepared.unwrap_or_else(|error| {
-            // A transaction that keeps its locks because the disk fails is in doubt after the next
-            // start.
-            let _ = self.finish(transaction, false);
-            let why = error.to_string();
-            Vote::No { why }
-        })
+        let why = match self.try_prepare(transaction, &operations).await {
+            Ok(vote) => return vote,
+            Err(error) => error.to_string(),
+        };
+        // No `abort` follows this vote, so nothing else would unlock the tables.
+        while let Err(error) = self.finish(transaction, false) {
+            eprintln!("{}: cannot roll back {transaction}: {error}", self.me);
+            sleep(ROLL_BACK_AGAIN).await;
+        }
+        Vote::No { why }
     }
 
     async fn commit(&self, transaction: TransactionId) -> Result<(), String> {
@@ -167,5 +171,42 @@ impl Participant for Copies {
     async fn in_doubt(&self) -> Vec<TransactionId> {
         let tables = self.tables();
         tables.values().filter_map(|table| table.holder()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use quorate_tokio::id::Epoch;
+
+    use super::*;
+    use crate::protocol::encode;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_vote_waits_until_a_failed_rollback_has_unlocked_the_table() {
+        let directory = tempfile::tempdir().unwrap();
+        let copies = Copies::open(NodeId(2), directory.path()).unwrap();
+        let table = copies.get_or_begin(1).unwrap();
+        let disk = rusqlite::Connection::open(copies.file(1, "db")).unwrap();
+        let fill = "CREATE TRIGGER fails BEFORE DELETE ON minisql_prepared
+                    BEGIN SELECT RAISE(ABORT, 'the disk is full'); END";
+        disk.execute_batch(fill).unwrap();
+        let (epoch, number) = (Epoch(1), 1);
+        let part = |table| Part {
+            table,
+            copies: vec![NodeId(1), NodeId(2)],
+            owner: NodeId(1),
+            epoch,
+            id: 1,
+            steps: Vec::new(),
+        };
+        // This node has no copy of the second table.
+        let parts = [1, 2].map(|table| encode(&part(table)).into());
+        let mut vote = pin!(copies.prepare(TransactionId { epoch, number }, parts.into()));
+        assert!(timeout(Duration::ZERO, &mut vote).await.is_err());
+        disk.execute_batch("DROP TRIGGER fails").unwrap();
+        assert!(matches!(vote.await, Vote::No { .. }));
+        assert_eq!(table.holder(), None);
     }
 }

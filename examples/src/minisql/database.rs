@@ -15,7 +15,7 @@ use quorate_tokio::{
     NodeId, Placement, Replicated, TransactionOutcome,
 };
 use rusqlite::Connection;
-use sqlparser::ast::Statement as Parsed;
+use sqlparser::ast::{OnInsert, Statement as Parsed};
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, Tokenizer};
@@ -101,7 +101,8 @@ impl Database {
                     return Err(SqlError::elsewhere("this node has no copy now"));
                 }
                 let copy = self.copies.get(entry.id)?;
-                copy.settled().await;
+                let settled = timeout_at(until, copy.settled()).await;
+                settled.map_err(|_| SqlError::elsewhere("the table is busy"))?;
                 copy.look(&statements, until.into_std())
             }
             Ask::Check { table } => match self.copies.get(table) {
@@ -474,35 +475,27 @@ impl Database {
 
     /// The declared types of a statement's parameters, and the columns that it will return.
     pub(crate) fn describe(&self, sql: &str) -> Result<Description, SqlError> {
-        let statement = parse(sql)?.pop();
-        match &statement {
+        let statement = match parse(sql)?.pop() {
             Some(Parsed::ShowTables { .. }) => return Ok((Vec::new(), placement_columns())),
             Some(Parsed::ShowVariable { variable }) => {
-                return Ok((Vec::new(), vec![(name_of(variable), None)]));
+                return Ok((Vec::new(), vec![(name_of(&variable), None)]));
             }
             Some(Parsed::Fetch { .. } | Parsed::Execute { .. }) => {
                 return Err(SqlError::unsupported("use the simple protocol for this"));
             }
-            Some(it) if is_about_rows(it) || matches!(it, Parsed::Explain { .. }) => {}
+            Some(it) if is_about_rows(&it) || matches!(it, Parsed::Explain { .. }) => it,
             // Other statements return no columns.
             Some(_) | None => return Ok(Description::default()),
-        }
-        // Describe the statement in the form in which it will run.
-        let sql = &statement.map(|it| it.to_string()).unwrap_or_default();
-        let table = self.table_of(sql)?;
+        };
         let mut all = Vec::new();
         let empty = table::restricted(Connection::open_in_memory()?)?;
-        if let Some((table, _)) = table {
+        if let Some((table, _)) = self.table_of(&statement.to_string())? {
             let create = |it: &Catalog| it.tables.get(&table).map(|it| it.sql.clone());
             let create = self.catalog.read_local(create).ok().flatten();
             empty.execute_batch(&create.ok_or_else(|| no_table(&table))?)?;
             all = table::columns(&empty.prepare(&format!("SELECT * FROM \"{table}\""))?);
         }
-        block_in_place(move || {
-            let prepared = empty.prepare(sql)?;
-            let types = parameter_types(sql, &all, prepared.parameter_count());
-            Ok((types, table::columns(&prepared)))
-        })
+        block_in_place(move || describe_in(&empty, statement, &all))
     }
 
     /// Each table with its owner, its epoch and its copies. The read is linearizable, because
@@ -536,6 +529,24 @@ fn placement_columns() -> Vec<Column> {
 /// A column, with its type if it has one.
 type Column = (String, Option<String>);
 pub(crate) type Description = (Vec<Option<String>>, Vec<Column>);
+
+/// Describes a statement in a database that has only its table, with the columns `all`.
+fn describe_in(
+    empty: &Connection,
+    mut statement: Parsed,
+    all: &[Column],
+) -> Result<Description, SqlError> {
+    // The target of an upsert may be a unique index, which only the copies have.
+    if let Parsed::Insert(insert) = &mut statement
+        && let Some(OnInsert::OnConflict(on)) = &mut insert.on
+    {
+        on.conflict_target = None;
+    }
+    let sql = statement.to_string();
+    let prepared = empty.prepare(&sql)?;
+    let types = parameter_types(&sql, all, prepared.parameter_count());
+    Ok((types, table::columns(&prepared)))
+}
 
 /// The declared type of each parameter's column: the last column named before it, or the one that
 /// it is inserted into. A parameter after `LIMIT`, a count or a length is an integer.
@@ -626,6 +637,20 @@ fn random() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn upsert_is_described_without_its_index() {
+        let empty = Connection::open_in_memory().unwrap();
+        empty.execute_batch("CREATE TABLE t (a INT)").unwrap();
+        let all = [("a".to_owned(), Some("INT".to_owned()))];
+        for (action, parameters) in [("NOTHING", 1), ("UPDATE SET a = $2", 2)] {
+            let sql = format!("INSERT INTO t VALUES ($1) ON CONFLICT (a) DO {action} RETURNING a");
+            let statement = parse(&sql).unwrap().remove(0);
+            let (types, columns) = describe_in(&empty, statement, &all).unwrap();
+            assert_eq!(types, vec![all[0].1.clone(); parameters]);
+            assert_eq!(columns.len(), 1);
+        }
+    }
 
     #[test]
     fn parameter_beside_a_count_or_a_length_is_a_number() {

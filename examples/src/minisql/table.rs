@@ -396,7 +396,10 @@ fn run(database: &Connection, statement: &Statement) -> Result<Answer, SqlError>
         answer.rows.push(values);
     }
     drop(rows);
-    answer.changed = database.total_changes() - before;
+    // The total includes cascades, and `changes` is that of an earlier statement after a query.
+    if database.total_changes() > before {
+        answer.changed = database.changes();
+    }
     Ok(answer)
 }
 
@@ -478,6 +481,24 @@ mod tests {
         ] {
             assert!(!look(from).unwrap_err().is_transient(), "{from}");
         }
+    }
+
+    #[test]
+    fn count_of_changed_rows_leaves_out_cascades() {
+        let database = Connection::open_in_memory().unwrap();
+        let changed = [
+            "CREATE TABLE t (a INTEGER PRIMARY KEY, b REFERENCES t ON DELETE CASCADE)",
+            "INSERT INTO t VALUES (1, NULL), (2, 1), (3, 1)",
+            "DELETE FROM t WHERE a = 1",
+            "SELECT * FROM t",
+        ]
+        .map(|sql| {
+            let (sql, parameters) = (sql.into(), Vec::new());
+            run(&database, &Statement { sql, parameters })
+                .unwrap()
+                .changed
+        });
+        assert_eq!(changed, [0, 3, 1, 0]);
     }
 
     #[test]
