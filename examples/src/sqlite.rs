@@ -186,6 +186,13 @@ fn is_within(action: AuthAction<'_>) -> bool {
     )
 }
 
+/// Whether a query changes nothing. Reading `pragma_optimize` runs `ANALYZE`.
+fn only_reads(action: AuthAction<'_>) -> bool {
+    let analyzes = matches!(action, AuthAction::Read { table_name, .. }
+        if table_name.eq_ignore_ascii_case("pragma_optimize"));
+    !analyzes && is_within(action)
+}
+
 /// Whether a table differs from node to node. `pragma_database_list`, for one, names the file.
 fn is_of_this_node(table: &str) -> bool {
     let table = table.to_lowercase();
@@ -250,7 +257,7 @@ fn own(database: &mut Mutex<Connection>) -> &mut Connection {
 }
 
 fn select(database: &mut Connection, sql: &str) -> rusqlite::Result<Vec<String>> {
-    let mut statement = prepare(database, sql, is_within)?;
+    let mut statement = prepare(database, sql, only_reads)?;
     // `COMMIT` counts as reading, too.
     if !statement.readonly() || statement.column_count() == 0 {
         return Err(rusqlite::Error::InvalidQuery);

@@ -171,6 +171,23 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
 }
 
 #[test]
+fn query_gathers_no_statistics() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("n1.db");
+    let fill = "CREATE TABLE t (a, b); CREATE INDEX i ON t (a); INSERT INTO t VALUES (1, 2)";
+    let filled = rusqlite::Connection::open(&file).and_then(|it| it.execute_batch(fill));
+    filled.expect("a table");
+    let database = Sqlite::open(&file).expect("a database");
+    for sql in ["* FROM PRAGMA_optimize", "count(*) FROM pragma_optimize(2)"] {
+        let _refused = database.query(&format!("SELECT {sql}"));
+        let found = database.query("SELECT 1 FROM sqlite_schema WHERE name = 'sqlite_stat1'");
+        assert_eq!(found, Ok(Vec::new()), "{sql}");
+    }
+    let columns = database.query("SELECT name FROM pragma_table_info('t')");
+    assert_eq!(columns.map(|it| it.len()), Ok(2));
+}
+
+#[test]
 #[cfg(unix)]
 fn database_behind_a_symbolic_link_syncs() {
     let directory = tempfile::tempdir().expect("a directory");
