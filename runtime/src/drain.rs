@@ -7,7 +7,6 @@ use futures_lite::future::{or, zip};
 use quorate_core::control::Command::Placement;
 use quorate_core::control::{self, PlacementCommand};
 use quorate_core::id::LogIndex;
-use quorate_core::membership::Member;
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::sessions;
 
@@ -43,20 +42,15 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
     // It does not matter whether this node has sessions now: it could get those of another node
     // that leaves.
     let has_sessions = context.services.sessions(runtime.now()).is_started;
-    let needs_drain = |view: &Arc<PublishedView>| has_sessions || holds_exclusive_role(view);
+    let needs_drain =
+        |it: &Arc<PublishedView>| it.can_hand_over && (has_sessions || holds_exclusive_role(it));
     let before_drain = context.published.view().filter(needs_drain);
-    let before_drain = before_drain.filter(|_| can_hand_over(context));
     if let Some(peer) = before_drain.as_ref().map(|view| view.status.me) {
-        let nobody_is_left = async {
-            while can_hand_over(context) {
-                runtime.sleep(HAND_OVER_AGAIN).await;
-            }
-        };
         let handed_over = async {
             let drain = Placement(PlacementCommand::Drain { peer });
             if decide(context, drain).await.is_some() {
                 let both = zip(hand_over(context, |_| {}), until_released(context));
-                or(async { _ = both.await }, nobody_is_left).await;
+                as_long_as(context, |it| it.can_hand_over, async { _ = both.await }).await;
             }
         };
         let _left_to_backups = runtime.within(timeout, handed_over).await;
@@ -69,8 +63,7 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
         answer,
         Err(Refusal::StillVotes { .. } | Refusal::OnlyBridge)
     ) && let Some(view) = before_drain
-        // Unlike `is_draining`, this leaves out a turn in a rolling restart, which ends by itself.
-        && view.placement.draining.get(&view.status.me.node) != Some(&view.status.me.boot)
+        && !view.placement.has_drain(view.status.me)
     {
         let peer = view.status.me;
         let ended = decide(context, Placement(PlacementCommand::EndDrain { peer }));
@@ -129,18 +122,6 @@ async fn until_released<S: Runtime>(context: &NodeContext<S>) {
 fn holds_exclusive_role(view: &PublishedView) -> bool {
     let mut held = view.roles_of(view.status.me);
     held.any(|role| view.role_spec(role).is_some_and(|spec| spec.exclusive))
-}
-
-/// Whether the leader could move this node's work to another member.
-fn can_hand_over<S: Runtime>(context: &NodeContext<S>) -> bool {
-    context.published.view().is_some_and(|view| {
-        let me = context.name.node;
-        let live = || view.members.iter().filter(|it| it.state.is_live());
-        let drains = |it: &Member| view.placement.draining.get(&it.node) == Some(&it.peer().boot);
-        view.pause.is_none()
-            && live().any(|it| it.node == me)
-            && live().any(|it| it.node != me && !it.is_witness && !drains(it))
-    })
 }
 
 /// Proposes a command, and waits until the view shows it. Returns its index if it took

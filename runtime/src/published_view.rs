@@ -135,6 +135,8 @@ pub(crate) struct PublishedView {
     pub(crate) role_lease_end: Option<Time>,
     /// This node must hand over its roles.
     pub(crate) is_draining: bool,
+    /// See [`View::can_hand_over`].
+    pub(crate) can_hand_over: bool,
     /// The other voters reach a majority only through this node.
     pub(crate) is_only_bridge: bool,
     pub(crate) is_disk_stalled: bool,
@@ -219,6 +221,10 @@ impl PublishedView {
             },
             role_lease_end: node.role_lease_end(),
             is_draining,
+            can_hand_over: match same_members.filter(|_| same_log) {
+                Some(before) => before.can_hand_over,
+                None => node.can_hand_over(),
+            },
             // Cached for up to a second: during a partition it scans all members.
             is_only_bridge: match same_second
                 .filter(|it| !is_draining && it.partition == *health.status())
@@ -394,6 +400,7 @@ pub(crate) mod tests {
             placement: Arc::default(),
             role_lease_end: None,
             is_draining: false,
+            can_hand_over: false,
             is_only_bridge: false,
             is_disk_stalled: false,
             stalled_voters: Vec::new(),

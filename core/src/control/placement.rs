@@ -255,7 +255,14 @@ impl PlacementState {
     /// Whether a boot drains: it must neither lead nor hold a role.
     #[must_use]
     pub fn is_draining(&self, peer: Peer) -> bool {
-        self.draining.get(&peer.node) == Some(&peer.boot) || self.restart_of(peer).is_some()
+        self.has_drain(peer) || self.restart_of(peer).is_some()
+    }
+
+    /// Whether a [`PlacementCommand::Drain`] names a boot. Unlike a turn in a rolling restart, that
+    /// does not end by itself.
+    #[must_use]
+    pub fn has_drain(&self, peer: Peer) -> bool {
+        self.draining.get(&peer.node) == Some(&peer.boot)
     }
 
     /// The boots that a [`PlacementCommand::Drain`] names, without one that a plan restarts.
@@ -319,7 +326,7 @@ impl PlacementState {
                 self.draining.insert(peer.node, peer.boot);
             }
             PlacementCommand::EndDrain { peer } => {
-                if self.draining.get(&peer.node) == Some(&peer.boot) {
+                if self.has_drain(*peer) {
                     self.draining.remove(&peer.node);
                 }
             }

@@ -148,6 +148,16 @@ impl<'a> View<'a> {
         self.node.leaving.is_some()
     }
 
+    /// Whether the leader could move this node's roles and sessions to another member.
+    #[must_use]
+    pub fn can_hand_over(&self) -> bool {
+        let (me, placement) = (self.node.me.node, self.control().state().placement());
+        let mut live = self.membership().members().filter(|it| it.state.is_live());
+        placement.pause.is_none()
+            && !self.membership().has_left()
+            && live.any(|it| it.node != me && !it.is_witness && !placement.has_drain(it.peer()))
+    }
+
     /// How long a leave waits for the members that this node may have forgotten in a restart.
     /// `None` while it has to wait for an answer from a seed.
     #[must_use]

@@ -356,7 +356,7 @@ fn member(view: &PublishedView, member: &Member) -> Value {
         "levels": [member.levels.min.0, member.levels.max.0],
         "votes": view.status.voters.iter().any(|voter| voter == member.node),
         "leads": view.status.leader == Some(member.node),
-        "drains": view.placement.draining.get(&member.node) == Some(&member.peer().boot),
+        "drains": view.placement.has_drain(member.peer()),
         "witness": member.is_witness,
         "roles": roles,
         "link": known.map(link),

@@ -6,7 +6,7 @@ use quorate_core::control::Command::{AdmitNode, RaiseLevel, RemoveNode};
 use quorate_core::control::{self, PlacementCommand, RestartSchedule};
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Ticket};
 use quorate_core::level::Level;
-use quorate_core::node::{Answer, Command, Refusal, View};
+use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::payload::Payload;
 use quorate_core::voters::VoterChange;
 
@@ -34,14 +34,6 @@ pub(crate) fn is_plan_ticket(ticket: Ticket) -> bool {
 
 fn ticket_of(fault: usize) -> Ticket {
     Ticket(TICKETS | fault as u64)
-}
-
-/// Whether the leader could move a node's sessions to another member.
-fn can_hand_over(view: View<'_>) -> bool {
-    let (me, placement) = (view.me().node, view.control().state().placement());
-    let mut live = view.membership().members().filter(|it| it.state.is_live());
-    placement.pause.is_none()
-        && live.any(|it| it.node != me && !it.is_witness && !placement.is_draining(it.peer()))
 }
 
 /// The result of a command of the plan.
@@ -81,8 +73,8 @@ impl Simulation {
     fn drain_before_leave(&mut self, index: usize) -> Option<()> {
         let view = self.hosts[index].view()?;
         let (peer, state) = (view.me(), view.control().state());
-        if state.buckets().is_started() && can_hand_over(view) {
-            let is_new = state.placement().draining.get(&peer.node) != Some(&peer.boot);
+        if state.buckets().is_started() && view.can_hand_over() {
+            let is_new = !state.placement().has_drain(peer);
             self.hosts[index].process.as_mut()?.drains_to_leave |= is_new;
             self.propose(
                 index,
@@ -99,7 +91,7 @@ impl Simulation {
         let must_wait = host.view().is_some_and(|view| {
             let state = view.control().state();
             let is_drained = state.placement().is_draining(view.me()) && !self.has_sessions(index);
-            state.buckets().is_started() && !is_drained && can_hand_over(view)
+            state.buckets().is_started() && !is_drained && view.can_hand_over()
         });
         if must_wait && self.now < end {
             let at = self.now + HAND_OVER_AGAIN.ns();
