@@ -41,8 +41,6 @@ pub const QUARANTINE_PREFIX: &str = "quarantine-";
 
 /// The file that names the owner of the log, in the data directory.
 const OWNER_FILE: &str = "quorate.owner";
-/// The temporary name of the owner file until it is durable.
-const NEXT_OWNER_FILE: &str = "quorate.owner-next";
 /// The file of the next segment, in the data directory, until it gets the segment's name.
 const NEXT_FILE: &str = "quorate-next";
 /// Pause before a file that could not be opened is tried again.
@@ -543,12 +541,7 @@ impl Files {
     }
 
     fn set_owner(&self, owner: &str) -> io::Result<()> {
-        let next = self.directory.join(NEXT_OWNER_FILE);
-        let mut file = options().truncate(true).open(&next)?;
-        writeln!(file, "{owner}")?;
-        file.sync_all()?;
-        std::fs::rename(next, self.directory.join(OWNER_FILE))?;
-        sync(self.entries.as_ref())
+        private::replace(&self.directory.join(OWNER_FILE), &format!("{owner}\n"))
     }
 
     fn resume(&mut self, len: u64) -> io::Result<()> {

@@ -43,7 +43,7 @@ pub(crate) struct Totals {
 
 impl Totals {
     fn add(&mut self, peer: &Peer) {
-        let ((session, _), links) = (peer.session_stats(), peer.link_stats());
+        let ((session, streams), links) = (peer.session_stats(), peer.link_stats());
         let sum = &mut self.sessions;
         sum.frames_sent += session.frames_sent;
         sum.frames_received += session.frames_received;
@@ -55,6 +55,7 @@ impl Totals {
         }
         self.bytes_sent += links.bytes_sent;
         self.bytes_received += links.bytes_received;
+        self.streams += streams as u64;
     }
 }
 
@@ -114,12 +115,13 @@ impl Directory {
     pub(crate) fn totals(&self) -> Totals {
         let peers = self.lock();
         let mut totals = peers.forgotten;
+        // The streams of forgotten peers have ended.
+        totals.streams = 0;
         let known = peers.by_node.values().chain(peers.externals.values());
         let known: Vec<_> = known.cloned().collect();
         drop(peers);
         for peer in known {
             totals.add(&peer);
-            totals.streams += peer.session_stats().1 as u64;
             totals.connections += peer.connections().len() as u64;
         }
         totals
