@@ -7,7 +7,7 @@ use cpu_time::ProcessTime;
 use quorate_tokio::{
     ClusterNetworkManager, Disk, Identity, NodeId, Placement, Recording, control, id,
 };
-use rcgen::{CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rcgen::{CertificateParams, CertifiedIssuer, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256};
 
 /// The workload of one run.
 pub struct Work {
@@ -34,9 +34,9 @@ pub struct Timings {
 fn identity() -> Identity {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
     let issuer = CertifiedIssuer::self_signed(params, key).expect("a certificate");
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
     let names = ["n1.bench.quorate".to_string()];
     let mut params = CertificateParams::new(names).expect("names");
     params.extended_key_usages = vec![

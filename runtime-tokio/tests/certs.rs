@@ -67,6 +67,17 @@ async fn nodes_form_a_cluster_from_the_directories_of_certs_new() {
 }
 
 #[test]
+fn certs_new_makes_p256_keys() {
+    let directory = tempfile::tempdir().expect("a directory");
+    succeeds("new --cluster demo --nodes 1", directory.path());
+    for file in ["ca.key", "n1/node.key"] {
+        let key = fs::read_to_string(directory.path().join(file)).expect("a file");
+        let key = rcgen::KeyPair::from_pem(&key).expect("a key");
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256, "{file}");
+    }
+}
+
+#[test]
 fn certs_renew_keeps_names_and_keys() {
     let directory = tempfile::tempdir().expect("a directory");
     let home = directory.path().join("n2");

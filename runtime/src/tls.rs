@@ -99,7 +99,13 @@ enum WriteOp<'a> {
 #[must_use]
 #[allow(deprecated)] // It has no post-quantum key exchange: docs/decisions/001.
 pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    use rustls::crypto::ring::{default_provider, kx_group};
+    Arc::new(CryptoProvider {
+        // Without P-384: rustls would choose it wherever it stands in the list, and ring computes
+        // it more than ten times as slowly.
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
+        ..default_provider()
+    })
 }
 
 /// Returns the process-wide default provider of rustls.
@@ -748,6 +754,31 @@ mod tests {
             (Ok(Phase::Open), Ok(Phase::Open))
         );
         (client, server)
+    }
+
+    #[test]
+    fn keys_are_exchanged_by_x25519_and_only_another_provider_needs_a_retry() {
+        use rustls::HandshakeKind::{Full, FullWithHelloRetryRequest};
+        let mut other = CryptoProvider::clone(&provider());
+        let p384 = rustls::crypto::ring::kx_group::SECP384R1;
+        other.kx_groups.insert(0, p384);
+        let issuer = issuer();
+        for (provider, kind) in [
+            (provider(), Full),
+            (other.into(), FullWithHelloRetryRequest),
+        ] {
+            let dialer = Settings::new(&identity(&issuer, "n1.test.quorate"), provider);
+            let mut client = Party::new(dialer.expect("usable").client());
+            let mut server = Party::new(settings(&issuer, "n2.test.quorate").server());
+            let phases = shake(&mut client, &mut server, 7);
+            assert_eq!(phases, (Ok(Phase::Open), Ok(Phase::Open)));
+            let Side::Client(client) = client.session.side else {
+                unreachable!("it has dialed")
+            };
+            let group = client.negotiated_key_exchange_group().map(|it| it.name());
+            assert_eq!(group, Some(rustls::NamedGroup::X25519));
+            assert_eq!(client.handshake_kind(), Some(kind));
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use quorate_runtime::{CA_FILE, CERTIFICATE_FILE, Identity, KEY_FILE};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 
 /// An authority that signs nodes.
@@ -38,7 +38,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         params.distinguished_name.push(DnType::CommonName, name);
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         let issuer = CertifiedIssuer::self_signed(params, key).expect("a certificate");
         Authority { issuer }
     }
@@ -71,7 +71,7 @@ impl Authority {
     }
 
     fn sign(&self, mut params: CertificateParams) -> Certificates {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,

@@ -2,7 +2,9 @@
 
 use quorate_runtime::Identity;
 use quorate_runtime::tls::{Settings, provider};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256,
+};
 
 /// The certificates of one node.
 pub struct NodeCertificate {
@@ -20,10 +22,10 @@ impl Certificates {
     pub fn new() -> Certificates {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         let issuer = CertifiedIssuer::self_signed(params, key).expect("an authority");
         let nodes = [1, 2].map(|node| {
-            let key = KeyPair::generate().expect("a key");
+            let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
             let params = CertificateParams::new([name(node)]).expect("a name");
             let certificate = params.signed_by(&key, &issuer).expect("a certificate");
             NodeCertificate {

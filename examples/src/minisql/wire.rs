@@ -180,7 +180,6 @@ fn integer<T: Into<i64>>(value: T) -> Value {
 /// from `described`.
 fn values(portal: &Portal<String>, described: &[Type]) -> PgWireResult<Vec<Value>> {
     check_format(&portal.parameter_format, portal.parameter_len())?;
-    // `Portal::parameter` would collapse two quotes into one.
     let text = |index: usize| {
         let text = portal.parameters[index].as_deref().map(str::from_utf8);
         let text = text

@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use quorate_runtime::{Identity, IdentityError};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256,
+};
 
 /// The cluster of every run.
 pub const CLUSTER: &str = "sim";
@@ -39,9 +42,10 @@ pub fn issue(nodes: u64) -> Result<BTreeMap<u64, Certificates>, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let authority = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
+    let authority =
+        CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)?;
     let certificates = |node: u64| {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let params = CertificateParams::new(vec![format!("n{node}.{CLUSTER}.quorate")])?;
         let chain = params.signed_by(&key, &authority)?.pem();
         Ok((
