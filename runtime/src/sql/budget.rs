@@ -5,7 +5,7 @@
 //! operand. [`Budgeted`] counts those calls, and forwards everything else to the real dialect.
 
 use std::any::TypeId;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::iter::Peekable;
 use std::str::Chars;
 
@@ -18,18 +18,38 @@ use sqlparser::parser::{Parser, ParserError};
 
 /// Operands that the parser may begin to read, repetitions included. A shape has at most 1500.
 const OPERANDS_MAX: u32 = 20_000;
+/// How often it may begin one operand. That may be long without operands of its own, such as a
+/// subquery with hundreds of tables.
+const REPETITIONS_MAX: u8 = 64;
 
 /// A dialect for one statement.
 #[derive(Debug)]
 pub(super) struct Budgeted {
     dialect: &'static dyn Dialect,
     operands: Cell<u32>,
+    /// For each token, how often an operand began there.
+    repetitions: RefCell<Vec<u8>>,
 }
 
 impl Budgeted {
     pub(super) fn new(dialect: &'static dyn Dialect) -> Budgeted {
-        let operands = Cell::new(0);
-        Budgeted { dialect, operands }
+        Budgeted {
+            dialect,
+            operands: Cell::new(0),
+            repetitions: RefCell::default(),
+        }
+    }
+
+    fn charge_operand(&self, token: usize) {
+        let mut repetitions = self.repetitions.borrow_mut();
+        if repetitions.len() <= token {
+            repetitions.resize(token + 1, 0);
+        }
+        repetitions[token] = repetitions[token].saturating_add(1);
+        self.operands.set(match repetitions[token] {
+            ..=REPETITIONS_MAX => self.operands.get().saturating_add(1),
+            _ => u32::MAX,
+        });
     }
 
     /// Whether the parser was stopped. It may have ignored the error, so its result is void.
@@ -55,7 +75,7 @@ type Parsed<T> = Result<T, ParserError>;
 #[deny(clippy::missing_trait_methods)]
 impl Dialect for Budgeted {
     fn parse_prefix(&self, parser: &mut Parser<'_>) -> Option<Parsed<Expr>> {
-        self.operands.set(self.operands.get().saturating_add(1));
+        self.charge_operand(parser.index());
         match self.is_spent() {
             // After this error the parser tries no alternatives.
             true => Some(Err(ParserError::RecursionLimitExceeded)),

@@ -17,9 +17,9 @@ use std::ops::ControlFlow;
 
 use sqlparser::ast::{
     AssignmentTarget, BinaryOperator, CopySource, CopyTarget, Delete, Expr, FromTable, Ident,
-    ObjectName, ObjectNamePart, ObjectType, Query, Select, SetExpr, Statement, TableFactor,
-    TableObject, TableWithJoins, TransactionAccessMode, TransactionIsolationLevel, TransactionMode,
-    Update, Visit, Visitor,
+    InTarget, ObjectName, ObjectNamePart, ObjectType, Query, Select, SetExpr, Statement,
+    TableFactor, TableObject, TableWithJoins, TransactionAccessMode, TransactionIsolationLevel,
+    TransactionMode, Update, Visit, Visitor,
 };
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -459,6 +459,14 @@ impl Finder<'_> {
         ControlFlow::Continue(())
     }
 
+    /// A call in the place of a table.
+    fn table_function(&mut self, name: &ObjectName) -> Flow {
+        if !self.may_be_virtual_table(name) {
+            self.others.push(place(name));
+        }
+        self.call(name)
+    }
+
     /// In SQLite, `FROM docs('needle')` passes an argument to the virtual table `docs`.
     fn may_be_virtual_table(&self, name: &ObjectName) -> bool {
         let is_function = |it: String| SQLITE_TABLE_FUNCTIONS.contains(&it.as_str());
@@ -557,12 +565,7 @@ impl Visitor for Finder<'_> {
                 name,
                 args: Some(_),
                 ..
-            } => {
-                if !self.may_be_virtual_table(name) {
-                    self.others.push(place(name));
-                }
-                self.call(name)
-            }
+            } => self.table_function(name),
             TableFactor::Function { name, .. } => self.call(name),
             _ => ControlFlow::Continue(()),
         }
@@ -593,6 +596,14 @@ impl Visitor for Finder<'_> {
         self.expressions += 1;
         match expr {
             Expr::Function(function) => self.call(&function.name),
+            Expr::In {
+                target:
+                    InTarget::Table {
+                        name,
+                        args: Some(_),
+                    },
+                ..
+            } => self.table_function(name),
             Expr::BinaryOp {
                 op: BinaryOperator::Assignment,
                 ..

@@ -275,6 +275,8 @@ fn statements_of_sqlite() {
             ("insert or replace into a values (?1, :name)", "", "a"),
             ("select * from docs('needle')", "docs", ""),
             ("select * from a, JSON_EACH(a.tags)", "a", ""),
+            ("select * from a where i in carray(?1)", "a", ""),
+            ("select 1 in docs('needle')", "docs", ""),
         ],
     );
     let names = analyse(Sqlite, "select * from [Order Items], `a`, \"B\"").expect("tables");
@@ -706,9 +708,12 @@ fn chain_of_binary_casts_is_not_parsed_exponentially() {
 #[test]
 fn statement_that_makes_the_parser_backtrack_is_too_complex() {
     let (open, leaves) = ("f(not value and between + ", ["a"; 600].join(","));
-    let sql = format!("select {}g({leaves}){}", open.repeat(14), ")".repeat(14));
-    for dialect in [Generic, MySql, Sqlite] {
-        assert_eq!(analyse(dialect, &sql), Err(Unknown::TooComplex));
+    for (depth, inner) in [(14, "g("), (10, "(select 1 from ")] {
+        let (open, close) = (open.repeat(depth), ")".repeat(depth));
+        let sql = format!("select {open}{inner}{leaves}){close}");
+        for dialect in [Generic, MySql, Sqlite] {
+            assert_eq!(analyse(dialect, &sql), Err(Unknown::TooComplex), "{inner}");
+        }
     }
 }
 
