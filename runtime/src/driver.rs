@@ -46,6 +46,7 @@ use crate::runtime::Runtime;
 use crate::services::service_task;
 use crate::trace::NoticeLog;
 use crate::wal_writer::Batch;
+use crate::yielding::{self, YIELD_INTERVAL};
 
 /// Events stepped before their actions are performed together.
 const ROUND: usize = 256;
@@ -183,8 +184,16 @@ impl<S: Runtime> Driver<S> {
         let context = self.parts.context.clone();
         let mut timer = ResettableTimer::new(&context.runtime);
         let mut woke_at = context.runtime.now();
-        let mut is_last_round = false;
+        let (mut is_last_round, mut busy_since) = (false, None);
         while !is_last_round {
+            // Callers on other threads can keep their queue filled. The connections and the WAL
+            // writer may share this thread, and no heartbeat would leave.
+            if self.parts.calls.is_empty() {
+                busy_since = None;
+            } else if woke_at.since(*busy_since.get_or_insert(woke_at)) >= YIELD_INTERVAL {
+                yielding::yield_now::<S>().await;
+                busy_since = None;
+            }
             let deadline = self.deadline();
             let woken = self.wait(&mut timer, deadline).await;
             // A deadline that means "at once" may be far in the past.

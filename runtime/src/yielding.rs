@@ -16,7 +16,7 @@ use crate::runtime::Runtime;
 /// A task yields after this many messages, reads or writes.
 const YIELD_AFTER: usize = 64;
 /// It does so at most this often: a yield costs as much as hundreds of small messages.
-const YIELD_INTERVAL: Duration = Duration::from_millis(1);
+pub(crate) const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
 /// [`Runtime::wake_later`], for types that are not generic over the runtime.
 pub(crate) type WakeLater = fn(&mut Context<'_>);

@@ -3,17 +3,18 @@
 use std::assert_matches;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::task::{Context, Waker};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use futures_lite::future::{or, zip};
+use futures_lite::future::{Boxed, or, zip};
 use quorate_tests::cluster::{CLUSTER, TIMEOUT, members, with_timeout};
 use quorate_tests::pki::Certificates;
 use quorate_tests::untrusted_client::UntrustedClient;
 use quorate_tokio::core::time::Time;
 use quorate_tokio::core::transport::{Link, Outgoing, Output, Session};
 use quorate_tokio::runtime::TokioRuntime;
-use quorate_tokio::{Config, Error, MessagePriority, NodeId};
+use quorate_tokio::{ClusterNetworkManager, Config, Error, MessagePriority, NodeId};
 
 use crate::refusals::{ProtectedNode, join_of, link_with, transmit};
 
@@ -344,6 +345,48 @@ async fn peer_that_keeps_its_socket_full_does_not_hold_the_thread() {
     or(flood, observer).await;
     assert!(received > 8 << 20, "only {received} bytes have arrived");
     assert!(longest < 2 << 20, "it has read {longest} bytes at once");
+}
+
+/// Makes the next call as soon as it is woken, like callers on other threads. So the node always
+/// finds a call when it has answered one.
+struct EagerCaller {
+    node: ClusterNetworkManager,
+    calls: Mutex<Vec<Boxed<()>>>,
+}
+
+impl Wake for EagerCaller {
+    fn wake(self: Arc<Self>) {
+        let mut calls = self.calls.lock().expect("no panic");
+        if calls.len() < 5000 {
+            let (node, waker) = (self.node.clone(), Waker::from(self.clone()));
+            let call = calls.push_mut(Box::pin(async move { _ = node.state_of(NodeId(1)).await }));
+            let polled = call.as_mut().poll(&mut Context::from_waker(&waker));
+            assert!(polled.is_pending());
+        }
+    }
+}
+
+/// The observer shares the node's thread, as its connections do.
+#[tokio::test]
+async fn callers_that_keep_the_queue_filled_do_not_hold_the_thread() {
+    let protected_node = ProtectedNode::with(|config| {
+        config.raft.heartbeat_interval = Duration::from_secs(1);
+        config.raft.election_timeout_min = Duration::from_secs(3);
+        config.raft.election_timeout_max = Duration::from_secs(6);
+    });
+    let protected_node = protected_node.await;
+    let (node, calls) = (protected_node.node.clone(), Mutex::default());
+    let caller = Arc::new(EagerCaller { node, calls });
+    caller.clone().wake();
+    let mut before = 0;
+    while before < 5000 {
+        tokio::task::yield_now().await;
+        let now = caller.calls.lock().expect("no panic").len();
+        assert!(now - before < 1000, "{} calls in a row", now - before);
+        before = now;
+    }
+    // The calls hold their caller, and with it the node.
+    caller.calls.lock().expect("no panic").clear();
 }
 
 #[tokio::test]
