@@ -186,8 +186,8 @@ impl<S: Runtime> Driver<S> {
         let mut woke_at = context.runtime.now();
         let (mut is_last_round, mut busy_since) = (false, None);
         while !is_last_round {
-            // Callers on other threads can keep their queue filled. The connections and the WAL
-            // writer may share this thread, and no heartbeat would leave.
+            // Callers on other threads can keep their queue filled, so that `wait` never yields.
+            // That would starve the connections and the WAL writer, which may share this thread.
             if self.parts.calls.is_empty() {
                 busy_since = None;
             } else if woke_at.since(*busy_since.get_or_insert(woke_at)) >= YIELD_INTERVAL {

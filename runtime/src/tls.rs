@@ -379,7 +379,8 @@ impl Session {
         };
         self.retained = whole.unwrap_or(0).saturating_sub(taken);
         let problem = if whole.is_none() {
-            // After an offer of early data, rustls tries to decrypt all of them again in each call.
+            // After an offer of early data, rustls retains empty records, and tries to decrypt all
+            // of them again in each call.
             Some("an empty record")
         } else if phase == Phase::Open && !self.is_peer_closed && self.retained > 0 {
             // rustls retains a record that holds a fragment of a handshake message, even an empty

@@ -64,7 +64,7 @@ pub fn recover(loaded: &Loaded, node: NodeId, generation: Generation) -> Vec<Wri
     let (mut writer, mut lsn) = (Writer::after(loaded), loaded.last.next());
     let hard_state = raft::Record::HardState { term, vote: None };
     writer.push(lsn, &Record::Raft(hard_state));
-    // The padding shares its record with the first entry, so that a crash does not part them.
+    // The padding begins in the record of the first entry, so that both are written atomically.
     while entries.peek().is_some() {
         let entries = entries.by_ref().take(ENTRIES_PER_RECORD).collect();
         lsn = lsn.next();

@@ -18,8 +18,8 @@ use sqlparser::parser::{Parser, ParserError};
 
 /// Operands that the parser may begin to read, repetitions included. A shape has at most 1500.
 const OPERANDS_MAX: u32 = 20_000;
-/// How often it may begin one operand. That may be long without operands of its own, such as a
-/// subquery with hundreds of tables.
+/// How often the parser may read the same operand. The total does not bound that work: a subquery
+/// with hundreds of tables counts as only two operands.
 const REPETITIONS_MAX: u8 = 64;
 
 /// A dialect for one statement.

@@ -459,7 +459,7 @@ impl Finder<'_> {
         ControlFlow::Continue(())
     }
 
-    /// A call in the place of a table.
+    /// Visits a table-valued function.
     fn table_function(&mut self, name: &ObjectName) -> Flow {
         if !self.may_be_virtual_table(name) {
             self.others.push(place(name));
