@@ -134,7 +134,8 @@ impl HealthCheckResult {
             )
         }));
         let mut worst_links: Vec<LinkHealth> = view.links.to_vec();
-        worst_links.retain(|link| link.state != LinkState::Good);
+        // A link that does not work at all is a problem of a member or of a partition.
+        worst_links.retain(|link| link.state != LinkState::Good && link.quality > 0);
         worst_links.sort_by_key(|link| link.quality);
         worst_links.truncate(WORST_LINKS_MAX);
         problems.extend(worst_links.iter().filter_map(problem_of_link));
@@ -306,15 +307,13 @@ fn problem_of_link(link: &LinkHealth) -> Option<String> {
         (delays.loss, "lost packets"),
     ];
     let (_, cause) = parts.iter().max_by_key(|(delay, _)| *delay)?;
-    (link.quality > 0).then(|| {
-        format!(
-            "the link with {node} is slower than it was, mostly due to {cause} ({:.1} % lost, \
-             {:.1?} on average): check the network between the two nodes, how much your programs \
-             send over it, and the load of {node}",
-            f64::from(link.loss.permille) / 10.0,
-            link.latency.average
-        )
-    })
+    Some(format!(
+        "the link with {node} is slower than it was, mostly due to {cause} ({:.1} % lost, \
+         {:.1?} on average): check the network between the two nodes, how much your programs \
+         send over it, and the load of {node}",
+        f64::from(link.loss.permille) / 10.0,
+        link.latency.average
+    ))
 }
 
 pub(crate) fn problem_of_partition(partition: &PartitionStatus) -> Option<String> {
@@ -452,6 +451,20 @@ mod tests {
             .draining
             .insert(NodeId(2), 1);
         assert!(text(&view).contains("none can take a role"));
+    }
+
+    #[test]
+    fn links_with_dead_members_do_not_hide_a_degraded_one() {
+        let mut view = view(&[1, 2], &[State::Alive; 2], &[]);
+        let link = |(node, quality)| {
+            let mut link = LinkHealth::default();
+            (link.node, link.state, link.quality) = (NodeId(node), LinkState::Bad, quality);
+            link
+        };
+        let dead = (3..9).map(|node| (node, 0));
+        view.links = Arc::new(dead.chain([(2, 300)]).map(link).collect());
+        let problems = HealthCheckResult::of(&view, None, &[]).problems;
+        assert!(problems.len() == 1 && problems[0].starts_with("the link with n2"));
     }
 
     #[test]

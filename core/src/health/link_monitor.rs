@@ -14,7 +14,8 @@
 //!
 //! A busy host must not look like a bad link. A node that handles its timers late handles answers
 //! late as well, in several tasks, and the resulting deviation counts four times. So 16 times its
-//! own lateness is taken off the time: if timers are 1 ms late on average, 16 ms.
+//! own lateness is taken off the time: if timers are 1 ms late on average, 16 ms. That excuses no
+//! loss until it is as long as a retransmission.
 //!
 //! Example: a link has a round trip of 0.5 ms and a deviation of 0.1 ms. Then 5 of 100 round trips
 //! are lost. A retransmission takes 200 ms, so that loss costs 10 ms on average: the quality falls
@@ -105,18 +106,20 @@ impl Delays {
         u16::try_from(took).unwrap_or(u16::MAX)
     }
 
-    fn sum_us(&self) -> u64 {
-        let parts = [self.latency, self.jitter, self.transfer, self.loss];
-        let sum: u128 = parts.iter().map(Duration::as_micros).sum();
-        u64::try_from(sum).unwrap_or(u64::MAX)
+    /// The time of the message if nothing is lost.
+    fn lossless_us(&self) -> u64 {
+        to_micros(self.latency + self.jitter + self.transfer)
     }
 
     /// How these delays compare with the link's best time, in thousandths.
     fn quality(&self, best_us: u64) -> u32 {
-        let own = u64::try_from(self.own.as_micros()).unwrap_or(u64::MAX);
-        let time_us = self.sum_us().saturating_sub(own).max(best_us);
-        let (best, time) = (best_us + SLACK_US, time_us.saturating_add(SLACK_US));
-        u32::try_from(best.saturating_mul(1000) / time).unwrap_or(1000)
+        let (own, loss) = (to_micros(self.own), to_micros(self.loss));
+        let least = match own < u64::from(RETRANSMISSION_US) {
+            true => best_us + loss,
+            false => best_us,
+        };
+        let time_us = (self.lossless_us() + loss).saturating_sub(own).max(least);
+        u32::try_from((best_us + SLACK_US) * 1000 / (time_us + SLACK_US)).unwrap_or(1000)
     }
 }
 
@@ -171,8 +174,7 @@ struct Link {
     /// Checks since the bandwidth was measured.
     bandwidth_age: u8,
     is_connected: bool,
-    /// When a link that was measured before got a connection again.
-    reconnected_at: Option<Time>,
+    connected_at: Time,
     /// When the outstanding probe was sent.
     probed_at: Option<Time>,
     measured_at: Time,
@@ -217,8 +219,8 @@ impl LinkMonitor {
     /// There is a direct connection, so the link is measured from now on.
     pub(super) fn on_up(&mut self, now: Time, node: NodeId) {
         let link = self.links.get_or_insert_with(node, Link::default);
-        if !link.is_connected && !link.window.is_empty() {
-            link.reconnected_at = Some(now);
+        if !link.is_connected {
+            link.connected_at = now;
         }
         (link.is_connected, link.measured_at) = (true, now);
     }
@@ -310,9 +312,8 @@ impl LinkMonitor {
 
     /// This node has handled a timer `late`.
     pub(super) fn on_late(&mut self, now: Time, late: Duration) {
-        let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         // The cap keeps a single pause from masking later delays of the links.
-        self.lateness_us = (self.lateness_us * 15 + late_us.min(2 * SLACK_US)) / 16;
+        self.lateness_us = (self.lateness_us * 15 + to_micros(late).min(2 * SLACK_US)) / 16;
         let is_free = |(at, pause): (Time, _)| late >= pause || now.since(at) > MEASURED_FOR * 2;
         if let Some(place) = self.pauses.iter_mut().find(|it| is_free(**it)) {
             *place = (now, late);
@@ -332,9 +333,9 @@ impl LinkMonitor {
         let was_paused = self.pauses.into_iter().any(explains);
         if let Some(link) = self.links.get_mut(&node).filter(|link| link.is_connected) {
             (link.probed_at, link.measured_at) = (None, now);
-            // A ping that waited for the connection measures the outage. As jitter it would count
-            // for minutes on a link with few round trips.
-            let has_waited = link.reconnected_at.is_some_and(|at| took > now.since(at));
+            // A ping that waited for the connection measures the outage or the handshake. That
+            // would count for minutes on a link with few round trips.
+            let has_waited = took > now.since(link.connected_at);
             // Timers are always a little late. Dropping fast samples would inflate the loss.
             if !(has_waited || was_paused && link.window.is_outlier(took)) {
                 link.window.add(took);
@@ -465,7 +466,7 @@ impl Link {
         let is_silent = !self.window.is_empty() && !self.window.has_answer();
         match self.is_unreachable || is_silent {
             true => 0,
-            false => delays.quality(self.best_us(delays.sum_us())),
+            false => delays.quality(self.best_us(delays.lossless_us())),
         }
     }
 
@@ -493,9 +494,7 @@ impl Link {
             return false;
         }
         let delays = self.delays();
-        let time = delays.sum_us();
-        // The best time excludes the delay from losses.
-        let lossless = time - u64::try_from(delays.loss.as_micros()).unwrap_or(0);
+        let lossless = delays.lossless_us();
         if self.best[0] == 0 || lossless < self.best[0] {
             self.best[0] = lossless;
         }
@@ -520,6 +519,11 @@ impl Link {
         }
         is_due
     }
+}
+
+/// Saturates after 71 minutes, so that sums cannot overflow.
+fn to_micros(span: Duration) -> u64 {
+    super::window::micros(span).into()
 }
 
 /// The state that a quality indicates, one level away at most.
@@ -553,7 +557,7 @@ mod tests {
             let mut monitor = LinkMonitor::default();
             monitor.on_up(Time::ZERO, PEER);
             Scenario {
-                now: Time::ZERO,
+                now: Time::ZERO + INTERVAL,
                 monitor,
                 states: Vec::new(),
             }
@@ -732,6 +736,26 @@ mod tests {
         assert!(quality < 700 && state != LinkState::Good, "{quality}");
     }
 
+    /// An idle tokio handles its timers about 1 ms late.
+    #[test]
+    fn only_a_very_busy_host_explains_losses() {
+        for (late, is_degraded) in [(1, true), (10, true), (15, false)] {
+            let mut scenario = Scenario::new();
+            (0..100).for_each(|_| scenario.monitor.on_late(scenario.now, millis(late)));
+            let lossy = [vec_of(millis(1), 19), vec_of(millis(300), 1)].concat();
+            (0..10).for_each(|_| drop(scenario.check(&lossy)));
+            assert_eq!(!scenario.states.is_empty(), is_degraded, "{late} ms");
+        }
+    }
+
+    #[test]
+    fn round_trip_that_waited_for_the_first_connection_is_ignored() {
+        let mut scenario = Scenario::new();
+        scenario.now = Time::ZERO + millis(20);
+        scenario.check(&[millis(80), millis(20)]);
+        assert_eq!(scenario.link().delays.latency, millis(20));
+    }
+
     #[test]
     fn round_trip_that_began_before_a_reconnection_is_ignored() {
         let mut scenario = Scenario::new();
@@ -878,11 +902,11 @@ mod tests {
                     loss,
                     own: Duration::ZERO,
                 };
-                delays.quality(best.min(delays.sum_us()))
+                delays.quality(best.min(delays.lossless_us()))
             };
             let before = of(parts);
             let time = parts.iter().sum::<u64>() as f64;
-            let exact = (time.min(best as f64) + 1e4) / (time + 1e4) * 1000.0;
+            let exact = (best.min(parts[..3].iter().sum()) as f64 + 1e4) / (time + 1e4) * 1000.0;
             assert!((f64::from(before) - exact).abs() <= 1.0, "{before} {exact}");
             let worse = random.within(0..=3) as usize;
             parts[worse] += random.within(0..=100_000);

@@ -246,7 +246,7 @@ pub struct Health {
     me: NodeId,
     /// With up to this many others, every node is connected to every other.
     mesh_max: usize,
-    /// There were at most `mesh_max` others when the last member joined.
+    /// There were at most `mesh_max` others when the last member joined or left.
     is_mesh: bool,
     /// When live members without a connection become unreachable.
     missing: Timers<NodeId>,
@@ -546,6 +546,7 @@ impl Health {
                 cx.out.push(Output::CloseRelayed(node));
                 self.set_relay(cx, node, None);
             }
+            self.is_mesh = cx.cluster.membership.live_others() <= self.mesh_max;
             self.forget(node);
         } else if !is_live {
             self.lost.set(node, cx.now + LOST_FOR);
@@ -961,7 +962,8 @@ impl Health {
             links.sort_unstable_by_key(|link| link.node);
         }
         let is_like = |(new, old): (&PublishedLink, &PublishedLink)| new.is_like(old);
-        if is_other || age >= LINKS_INTERVAL_MAX || !links.iter().zip(published).all(is_like) {
+        let are_alike = links.len() == published.len() && links.iter().zip(published).all(is_like);
+        if is_other || age >= LINKS_INTERVAL_MAX || !are_alike {
             let encoded = PublishedLink::encode(&links);
             cx.out.push(Output::PublishLinks(encoded));
             self.published_links = (links, cx.now);

@@ -60,6 +60,8 @@ impl Scenario {
                 scenario.connect(node);
             }
         }
+        // A round trip that is older than its connection would not count.
+        scenario.run(Duration::from_millis(100));
         scenario
     }
 
@@ -405,6 +407,27 @@ fn measured_links_are_published_and_read_by_others() {
         scenario.input(Input::LinksPublished { owner, links });
     }
     assert_eq!(scenario.health.stats().unreachable_lists_malformed, 3);
+}
+
+#[test]
+fn links_beyond_a_mesh_are_first_published_within_a_minute() {
+    let mut scenario = Scenario::of(10);
+    for _second in 0..=LINKS_INTERVAL.as_secs() {
+        for node in (2..=10).map(NodeId) {
+            let took = Duration::from_millis(1);
+            scenario.input(Input::RoundTrip { node, took });
+        }
+        scenario.run(Duration::from_secs(1));
+    }
+    assert_matches!(scenario.links[..], [Some(_)]);
+}
+
+#[test]
+fn cluster_that_has_shrunk_to_a_mesh_probes_all_links_again() {
+    let mut scenario = Scenario::of(10);
+    (6..=10).for_each(|node| scenario.lose(node, true));
+    scenario.run(Config::LAN.latency_interval);
+    assert_eq!(scenario.probed, [2, 3, 4, 5].map(NodeId));
 }
 
 #[test]

@@ -221,7 +221,7 @@ impl Window {
     }
 }
 
-fn micros(span: Duration) -> u32 {
+pub(super) fn micros(span: Duration) -> u32 {
     u32::try_from(span.as_micros()).unwrap_or(u32::MAX)
 }
 
