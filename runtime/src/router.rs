@@ -115,9 +115,7 @@ impl RoutedTarget {
 
     /// Returns the node id, and stops counting the request without recording a latency.
     pub(crate) fn forget(mut self) -> NodeId {
-        if let Some(in_flight) = self.in_flight.take() {
-            in_flight.forget();
-        }
+        self.in_flight = None;
         self.peer.node
     }
 

@@ -145,11 +145,17 @@ impl<H> Entry<H> {
         })
     }
 
-    /// The cost of a request at the node, if that request weighs as much as one at `other`.
-    pub(super) fn cost_with_one_of(&self, other: &Load, by_connections: i32) -> i32 {
+    /// The cost of a request at the node, for a comparison with `other`. The request weighs as much
+    /// as one there, and the requests of other routers do not fade below those there.
+    pub(super) fn cost_beside(&self, other: &Load, by_connections: i32) -> i32 {
+        let load = self.load();
         let one = (other.request_weight.load(Relaxed) >> 8).max(1);
-        let log = log2(self.connections() as u128 + u128::from(one));
-        self.load().cost.load(Relaxed) + by_connections * log
+        let counted =
+            (load.pending.load(Relaxed)).saturating_mul(load.request_weight.load(Relaxed));
+        let at_least = counted.min(other.others.load(Relaxed));
+        let faded = at_least.saturating_sub(load.others.load(Relaxed)) >> 8;
+        let log = log2(self.connections() as u128 + u128::from(one + faded));
+        load.cost.load(Relaxed) + by_connections * log
     }
 
     /// Counts a request from now on.
@@ -170,7 +176,7 @@ impl<H> Entry<H> {
     }
 }
 
-/// A request in flight: it counts as such until this is dropped.
+/// A request in flight: it counts as such until this is dropped. A drop alone records no latency.
 #[derive(Debug)]
 pub struct InFlight<H> {
     shared: Arc<Shared<H>>,
@@ -182,6 +188,12 @@ impl<H> InFlight<H> {
     #[must_use]
     pub fn host(&self) -> &H {
         &self.shared.host
+    }
+
+    /// Whether the node got this request during its ejection, because there was no better node.
+    fn is_last_resort(&self, now: Time) -> bool {
+        let load = &self.shared.load;
+        load.is_ejected(now) && self.since.as_nanos() > load.ejected_at.load(Relaxed)
     }
 
     /// The node has served the request. Its reply may carry a report.
@@ -199,12 +211,10 @@ impl<H> InFlight<H> {
             load.set_pending(now, report.pending.saturating_sub(own));
             load.set_busy(now, report.busy);
         }
-        // An ejected node gets requests if there is no better one. An older request proves nothing.
-        if load.is_ejected(now) && self.since.as_nanos() > load.ejected_at.load(Relaxed) {
+        if self.is_last_resort(now) {
             load.ejected_until.store(0, Relaxed);
         }
         load.on_success(now, log2(now.since(self.since).as_nanos()));
-        self.forget();
     }
 
     /// The node has not served the request, or it is unknown whether it has.
@@ -213,8 +223,12 @@ impl<H> InFlight<H> {
         let took = log2(now.since(self.since).as_nanos());
         // A node that fails fast must not look fast: each failure makes it look twice as slow.
         load.raise(now, took.max(load.doubled_latency()));
+        if self.is_last_resort(now) {
+            // All nodes fail. If their ejections grew, the first that recovers would get all
+            // requests for minutes.
+            load.ejections.store(0, Relaxed);
+        }
         load.count_failure(now);
-        self.forget();
     }
 
     /// The node had no room for the request: it is busy, not broken. It counts as twice as slow
@@ -226,7 +240,6 @@ impl<H> InFlight<H> {
         let until = until.min(now + REFUSAL * REFUSALS_MAX);
         load.refusing_until.store(until.as_nanos(), Relaxed);
         load.update_cost(now);
-        self.forget();
     }
 
     /// The caller has given up, so the latency is at least the time until `now`. A short wait does
@@ -235,24 +248,6 @@ impl<H> InFlight<H> {
         let waited = now.since(self.since);
         if waited >= SILENCE_MIN {
             self.shared.load.raise(now, log2(waited.as_nanos()));
-        }
-        self.forget();
-    }
-
-    /// Stops counting the request without recording a latency, for example if it was never sent.
-    pub fn forget(mut self) {
-        self.since = Time(u64::MAX);
-    }
-}
-
-/// Like [`InFlight::cancelled`], but `drop` has no clock: the start of the node's latest request
-/// gives the lower bound of the latency. Without that, a node that hangs would look idle.
-impl<H> Drop for InFlight<H> {
-    fn drop(&mut self) {
-        let latest = Time(self.shared.load.latest.load(Relaxed));
-        let at_least = latest.since(self.since);
-        if at_least > Duration::ZERO {
-            self.shared.load.raise(latest, log2(at_least.as_nanos()));
         }
     }
 }
@@ -317,6 +312,14 @@ impl Load {
     /// How often the age of the latency has halved its weight.
     fn staleness(&self, now: Time) -> u64 {
         halvings(now.since(Time(self.measured.load(Relaxed))))
+    }
+
+    /// The latency, which fades towards that of the fastest node; 0 when unknown.
+    pub(super) fn latency_at(&self, now: Time) -> i32 {
+        match (self.latency(), self.fastest.load(Relaxed)) {
+            (0, _) => 0,
+            (latency, fastest) => fastest + ((latency - fastest) >> self.staleness(now)),
+        }
     }
 
     /// How much aging has lowered the cost of the latency, with the latency capped at `at_most`.

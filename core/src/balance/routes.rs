@@ -212,7 +212,8 @@ impl<H> Routes<H> {
     ) -> Routes<H> {
         let strategy = strategy.unwrap_or(snapshot.strategy());
         let weights = weights_of(strategy);
-        let fastest = self.latencies(0..self.nodes.len()).min();
+        let latencies = self.nodes.iter().map(|it| it.entry.load().latency());
+        let fastest = latencies.filter(|latency| *latency > 0).min();
         self.fastest.store(fastest.unwrap_or(0), Relaxed);
         // A router that has just begun cannot tell which nodes are new: none gets a slow start.
         let can_tell = now.since(self.began) > SLOW_START;
@@ -270,20 +271,18 @@ impl<H> Routes<H> {
                 *routes.senders.entry(target.zone.clone()).or_default() += 1;
             }
         }
-        routes.any = routes.group(0..routes.nodes.len());
-        routes.databases =
-            routes.group((0..routes.nodes.len()).filter(|it| routes.is_database(*it)));
+        routes.any = routes.group(now, 0..routes.nodes.len());
+        routes.databases = routes.group(
+            now,
+            (0..routes.nodes.len()).filter(|it| routes.is_database(*it)),
+        );
         let sets = routes.tables.sets();
-        routes.groups = sets.map(|it| routes.group(it.iter().copied())).collect();
+        routes.groups = sets
+            .map(|it| routes.group(now, it.iter().copied()))
+            .collect();
         let compares_all = |turns| routes.compares_all(turns);
         routes.has_fast_path = routes.tables.is_empty() && !routes.any.iter().any(compares_all);
         routes
-    }
-
-    /// The known latencies of these nodes, each as 256 times its logarithm.
-    fn latencies(&self, indices: impl Iterator<Item = usize>) -> impl Iterator<Item = i32> {
-        let all = indices.map(|index| self.nodes[index].entry.load().latency());
-        all.filter(|latency| *latency > 0)
     }
 
     fn distance(&self, target: &Target) -> Distance {
@@ -324,7 +323,7 @@ impl<H> Routes<H> {
 
 impl<H> Routes<H> {
     /// Groups these nodes by data centre, and omits those that drain.
-    fn group(&self, indices: impl Iterator<Item = usize>) -> Group {
+    fn group(&self, now: Time, indices: impl Iterator<Item = usize>) -> Group {
         let targets = self.snapshot.targets();
         let mut by_datacenter: BTreeMap<(usize, Option<&Zone>), Vec<usize>> = BTreeMap::new();
         let order = &self.viewpoint.datacenters;
@@ -352,7 +351,7 @@ impl<H> Routes<H> {
                 indices.retain(|index| targets[*index].zone != self.viewpoint.zone);
                 tiers.extend((!indices.is_empty()).then(|| by_capacity(&indices)));
             } else if self.weights.latency > 0 {
-                tiers.push(self.by_speed(&indices));
+                tiers.push(self.by_speed(now, &indices));
             } else {
                 tiers.push(by_capacity(&indices));
             }
@@ -377,12 +376,13 @@ impl<H> Routes<H> {
 
     /// Weights a node by the square root of its speed relative to the mean. The comparison of two
     /// candidates corrects the rest, but cannot help when both are slow.
-    fn by_speed(&self, indices: &[usize]) -> Schedule {
-        let known = self.latencies(indices.iter().copied());
+    fn by_speed(&self, now: Time, indices: &[usize]) -> Schedule {
+        let latency = |index: usize| self.nodes[index].entry.load().latency_at(now);
+        let known = indices.iter().map(|it| latency(*it)).filter(|it| *it > 0);
         let (sum, count) = known.fold((0, 0), |(sum, count), it| (sum + it, count + 1));
         let mean = sum / i32::max(count, 1);
         Schedule::weighted(indices, |index| {
-            let faster = match self.nodes[index].entry.load().latency() {
+            let faster = match latency(index) {
                 0 => 0,
                 latency => (mean - latency).clamp(-1024, 1024),
             };
@@ -476,12 +476,12 @@ impl<H> Routes<H> {
     }
 
     /// The one node that owns the `written` tables, and with `owns_all` every table that has an
-    /// owner.
+    /// owner. Its epoch is the latest of the written tables' roles, or else of all.
     fn common_owner(&self, written: &[String], owns_all: bool) -> Result<Option<Holder>, NoTarget> {
         let named = |name| Some((name, self.tables.get(String::as_str(name))?));
         let others = self.tables.rows.iter().take_while(|_| owns_all);
         let others = others.filter(|(_, table)| table.owner != Owner::Nobody);
-        let mut only: Option<Holder> = None;
+        let (mut only, mut of_written): (Option<Holder>, _) = (None, None);
         for (name, table) in written.iter().filter_map(named).chain(others) {
             let owner = match &table.owner {
                 Owner::Node(owner) => *owner,
@@ -495,8 +495,9 @@ impl<H> Routes<H> {
                 return Err(NoTarget::SeveralOwners);
             }
             only = Some(owner).max(only);
+            of_written = written.contains(name).then_some(owner).max(of_written);
         }
-        Ok(only)
+        Ok(of_written.or(only))
     }
 
     fn is_database(&self, index: usize) -> bool {
@@ -616,8 +617,7 @@ impl<H> Routes<H> {
             };
             if preferred.is_none() || table.owner != Owner::Nobody {
                 all = &self.groups[table.all];
-                // An owner that is alone in its data centre would get all reads of a hot table.
-                let spreads = is_hot && all.first().is_some_and(|it| it.indices().len() > 1);
+                let spreads = is_hot && self.can_share(all, &table.owner);
                 preferred = (!spreads).then_some(&self.groups[table.replicas]);
             }
         }
@@ -645,6 +645,21 @@ impl<H> Routes<H> {
             }
         }
         Ok(self.picked(drawn, None, context))
+    }
+
+    /// Whether another node of the group is as near as the owner, which would otherwise get nearly
+    /// all reads of a hot table.
+    fn can_share(&self, group: &Group, owner: &Owner) -> bool {
+        let nearest = group.first().map_or(&[][..], Schedule::indices);
+        let distance = |index: usize| self.nodes[index].distance;
+        match owner {
+            // Its first turns include other zones, for the requests that spill.
+            Owner::Node((owner, _)) if self.strategy == Strategy::LocalityAware => {
+                let mut others = nearest.iter().map(|it| *it as usize);
+                others.any(|it| it != *owner && distance(it) <= distance(*owner))
+            }
+            Owner::Node(_) | Owner::Missing(_) | Owner::Nobody => nearest.len() > 1,
+        }
     }
 
     /// Why no node may read these tables. Any node that has all of them is being drained.
@@ -694,7 +709,7 @@ impl<H> Routes<H> {
         let decay = self.nodes[rival].entry.load().decay(now, load.latency());
         // One request counts for much at a small node, so both costs include one of that size.
         let by_connections = i32::from(self.weights.connections);
-        let cost = |it: usize| self.nodes[it].entry.cost_with_one_of(load, by_connections);
+        let cost = |it: usize| self.nodes[it].entry.cost_beside(load, by_connections);
         let moves = verdict == rival_verdict
             && !load.is_briefly_silent()
             && cost(index) - cost(rival) - decay > factor(self.weights, MOVING_MARGIN);

@@ -343,8 +343,7 @@ fn node_that_hangs_does_not_look_idle_when_its_callers_give_up() {
     for _ in 0..2 {
         let given_up = table.begin_at(2);
         table.now = table.now + Duration::from_secs(1);
-        drop(table.begin_at(2));
-        drop(given_up);
+        given_up.cancelled(table.now);
         assert_eq!(table.shares(&ANY(), 100, 2), [100, 0]);
         table.now = table.now + Duration::from_mins(2);
         table.done(1, Duration::from_millis(5), None);
@@ -367,7 +366,7 @@ fn fastest_node_that_hangs_ties_up_few_callers_and_is_used_again_when_it_answers
     }
     assert_eq!(stuck.len(), 3);
     stuck.remove(0).done(table.now, None);
-    stuck.into_iter().for_each(InFlight::forget);
+    drop(stuck);
     assert_eq!(table.shares(&ANY(), 100, 2), [0, 100]);
 }
 
@@ -420,6 +419,21 @@ fn ejection_ends_when_a_request_that_began_during_it_succeeds() {
     assert_eq!(table.shares(&ANY(), 100, 2), [100, 0]);
     table.done(2, Duration::ZERO, None);
     assert_eq!(table.shares(&ANY(), 100, 2), [50, 50]);
+}
+
+#[test]
+fn all_nodes_return_within_ten_seconds_of_a_long_common_outage() {
+    let mut table = Table::of(3);
+    table.use_strategy(Strategy::RoundRobin);
+    for turn in 0..6000 {
+        table.now = table.now + Duration::from_millis(100);
+        let request = table.pick(&ANY(), turn).unwrap().begin(table.now);
+        request.failed(table.now);
+    }
+    table.now = table.now + Duration::from_millis(1);
+    table.done(1, Duration::ZERO, None);
+    table.now = table.now + Duration::from_secs(10);
+    assert_eq!(table.shares(&ANY(), 300, 3), [100; 3]);
 }
 
 #[test]
@@ -795,6 +809,17 @@ fn turns_follow_the_speed_of_nodes_that_differ_by_more_than_twice() {
 }
 
 #[test]
+fn old_latencies_do_not_decide_the_turns() {
+    let mut table = Table::of(3);
+    for (node, micros) in [(1, 50), (2, 2000), (3, 2000)] {
+        table.done(node, Duration::from_micros(micros), None);
+    }
+    table.now = NOW + Duration::from_mins(2);
+    table.learn([]);
+    assert_eq!(table.shares(&ANY(), 300, 3), [100; 3]);
+}
+
+#[test]
 fn drained_node_gets_only_requests_for_its_roles() {
     let mut table = Table::of(2);
     table.learn([
@@ -928,6 +953,23 @@ fn affinity_moves_to_a_faster_node_but_not_to_an_equal_one_that_was_idle() {
 }
 
 #[test]
+fn affinity_does_not_move_to_a_node_whose_report_of_as_many_requests_has_faded() {
+    let report = |pending| {
+        let busy = Permille::new(0);
+        Some(Report { pending, busy })
+    };
+    for (at_rival, stays) in [(9, true), (1, false)] {
+        let mut table = Table::of(2);
+        table.done(2, Duration::from_millis(1), report(at_rival));
+        table.now = NOW + Duration::from_secs(5);
+        table.done(1, Duration::from_millis(1), report(9));
+        table.learn([]);
+        let again = |turn| table.routes.pick_sticky(&ANY(), table.now, turn, peer(1));
+        assert_eq!((0..10).all(|turn| again(turn).is_some()), stays);
+    }
+}
+
+#[test]
 fn affinity_returns_from_another_data_centre() {
     for strategy in [Strategy::default(), Strategy::RoundRobin] {
         let viewpoint = Viewpoint {
@@ -1038,6 +1080,28 @@ fn hot_table_does_not_move_to_an_owner_that_is_alone_in_its_data_centre() {
     for turn in 0..30 {
         let pick = table.routes.pick_excluding(&read, NOW, turn, None, true);
         assert_ne!(pick.unwrap().target().peer, peer(1));
+    }
+}
+
+#[test]
+fn hot_table_moves_to_the_owner_only_beside_a_replica_in_its_zone() {
+    for (second, is_owner_used) in [("b", false), ("a", true)] {
+        let viewpoint = Viewpoint {
+            zone: zone("a"),
+            datacenters: Vec::new(),
+        };
+        let mut table = Table::seen_from(viewpoint, 0);
+        table.learn([(1, "a"), (2, second), (3, "c")].map(|(it, at)| alive(peer(it), zone(at))));
+        table.learn([(1, 100), (2, 100), (3, 110)].map(|(node, capacity)| {
+            let orders = has(Some("primary"), &["orders"]);
+            offered(node, [orders, Change::Capacity(capacity)])
+        }));
+        table.learn([granted("primary", 1, 9)]);
+        table.use_strategy(Strategy::LocalityAware);
+        let read = Request::read("orders");
+        let hot = |turn| table.routes.pick_excluding(&read, NOW, turn, None, true);
+        let is_owner = |turn| hot(turn).unwrap().target().peer == peer(1);
+        assert_eq!((0..30).any(is_owner), is_owner_used, "{second}");
     }
 }
 
@@ -1290,7 +1354,7 @@ fn million_choices_with_cancels_timeouts_and_deaths_leak_no_count() {
         if held.len() > 200 {
             let ended = held.swap_remove(random.index(held.len()));
             match random.below(8) {
-                0 => drop(ended),
+                0 => ended.cancelled(table.now),
                 1 => ended.failed(table.now),
                 2 => ended.refused(table.now),
                 _ => ended.done(table.now, None),
@@ -1438,6 +1502,18 @@ fn read_of_an_unknown_table_does_not_go_to_an_owner_that_lacks_another_one() {
     let picked = table.picked(&Request { reads, ..ANY() }, 0);
     let table = "countries".into();
     assert_eq!(picked, Err(NoTarget::NotTogether { table }));
+}
+
+#[test]
+fn write_that_reads_an_unknown_table_has_the_epoch_of_the_written_one() {
+    let mut table = Table::of(1);
+    let tables = [has(Some("a"), &["orders"]), has(Some("b"), &["users"])];
+    table.learn([offered(1, tables), granted("a", 1, 5), granted("b", 1, 9)]);
+    let request = Request {
+        reads: ["pg_class".into()].into(),
+        ..Request::write("orders")
+    };
+    assert_eq!(table.pick(&request, 0).unwrap().epoch, Some(Epoch(5)));
 }
 
 #[test]
