@@ -42,6 +42,8 @@ use crate::runtime::{Reader, Runtime, Writer};
 
 /// Connections that a node forwards at a time.
 const RELAYED_MAX: usize = 64;
+/// With this many it accepts no more detours, to keep room for nodes without a direct route.
+const DETOURS_MAX: usize = 48;
 /// Connections that it forwards from one host to one node.
 const RELAYED_PER_ROUTE_MAX: usize = 8;
 /// The first bytes of a preamble. No TLS record starts with them.
@@ -124,10 +126,11 @@ type Route = (IpAddr, NodeId);
 struct Relayed<'a>(&'a Mutex<Vec<Route>>, Route);
 
 impl<'a> Relayed<'a> {
-    fn count(all: &'a Mutex<Vec<Route>>, route: Route) -> Option<Relayed<'a>> {
+    fn count(all: &'a Mutex<Vec<Route>>, route: Route, is_detour: bool) -> Option<Relayed<'a>> {
+        let limit = if is_detour { DETOURS_MAX } else { RELAYED_MAX };
         let mut routes = all.lock().unwrap_or_else(PoisonError::into_inner);
         let same = routes.iter().filter(|it| **it == route).count();
-        (routes.len() < RELAYED_MAX && same < RELAYED_PER_ROUTE_MAX).then(|| {
+        (routes.len() < limit && same < RELAYED_PER_ROUTE_MAX).then(|| {
             routes.push(route);
             Relayed(all, route)
         })
@@ -172,7 +175,7 @@ pub(super) async fn forward<S: Runtime>(
     mut caller: Socket<S>,
 ) {
     let node = context.name.node;
-    let Some(_relayed) = Relayed::count(&context.relayed, (from, to)) else {
+    let Some(_relayed) = Relayed::count(&context.relayed, (from, to), is_detour) else {
         return tracing::debug!(%node, %from, %to, "a connection was not forwarded: too many");
     };
     let limit = context.transport.hello_timeout;
@@ -284,13 +287,23 @@ mod tests {
         let all = Mutex::default();
         let take = |host, node| {
             let route = (IpAddr::from([10, 0, 0, host]), NodeId(node));
-            std::iter::from_fn(|| Relayed::count(&all, route)).collect::<Vec<_>>()
+            std::iter::from_fn(|| Relayed::count(&all, route, false)).collect::<Vec<_>>()
         };
         let mut taken: Vec<_> = (1..=9).map(|host| take(host, 1)).collect();
         let counts: Vec<usize> = taken.iter().map(Vec::len).collect();
         assert_eq!(counts, [8, 8, 8, 8, 8, 8, 8, 8, 0]);
         taken.remove(0);
         assert_eq!((take(2, 1).len(), take(2, 2).len()), (0, 8));
+    }
+
+    #[test]
+    fn detours_leave_room_for_nodes_without_a_direct_route() {
+        let all = Mutex::default();
+        let count =
+            |node, is_detour| Relayed::count(&all, ([10, 0, 0, 1].into(), NodeId(node)), is_detour);
+        let detours = Vec::from_iter((0..100).filter_map(|node| count(node, true)));
+        let needed = Vec::from_iter((0..100).filter_map(|node| count(node, false)));
+        assert_eq!((detours.len(), needed.len()), (48, 16));
     }
 
     #[test]
