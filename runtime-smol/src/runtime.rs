@@ -59,7 +59,7 @@ impl Runtime for SmolRuntime {
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<Async<TcpListener>> {
-        Async::<TcpListener>::bind(address)
+        Async::new(quorate_runtime::runtime::bind(address)?)
     }
 
     fn local_addr(&self, listener: &Async<TcpListener>) -> io::Result<SocketAddr> {

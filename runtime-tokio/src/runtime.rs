@@ -61,7 +61,7 @@ impl Runtime for TokioRuntime {
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<TcpListener> {
-        TcpListener::bind(address).await
+        TcpListener::from_std(quorate_runtime::runtime::bind(address)?)
     }
 
     fn local_addr(&self, listener: &TcpListener) -> io::Result<SocketAddr> {

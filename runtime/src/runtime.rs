@@ -7,7 +7,7 @@
 use std::future::Future;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 #[cfg(target_os = "linux")]
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -20,6 +20,21 @@ use quorate_core::time::Time;
 
 /// Blocking work. It is boxed because an executor is compiled once for each type that it runs.
 pub type Work = Box<dyn FnOnce() + Send>;
+
+/// Connections that may wait to be accepted. With the usual 128, the system would drop some when a
+/// large cluster dials one node at once, and each of those would lose a second.
+const BACKLOG: i32 = 1024;
+
+/// Binds a socket for [`Runtime::listen`], in non-blocking mode.
+///
+/// # Errors
+/// The error from the operating system.
+pub fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    socket2::SockRef::from(&listener).listen(BACKLOG)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
 
 /// What Quorate needs from an async runtime.
 pub trait Runtime: Clone + Default + Send + Sync + 'static {
@@ -192,4 +207,21 @@ pub trait Writer: Send + 'static {
     /// future is dropped, the direction may still be open until both halves are dropped. On tokio
     /// and smol it completes at its first poll.
     fn shutdown(&mut self) -> impl Future<Output = io::Result<()>> + Send;
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::net::TcpStream;
+
+    use super::*;
+
+    #[test]
+    fn hundreds_of_connections_can_wait_to_be_accepted() {
+        let listener = bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let address = listener.local_addr().expect("it is bound");
+        for _ in 0..300 {
+            // A closed connection stays in the queue.
+            TcpStream::connect_timeout(&address, Duration::from_secs(10)).expect("there is room");
+        }
+    }
 }
