@@ -93,12 +93,11 @@ impl ResolvedInput {
         }
     }
 
-    /// The plan for a seed (by default the first), checked against the limits of an engine.
+    /// The plan for a seed, checked against the limits of an engine.
     ///
     /// # Errors
     /// Every feature that the engine does not support, each with its position in the text.
-    pub fn plan_within(&self, seed: Option<u64>, limits: &Limits) -> Result<Plan, ScenarioError> {
-        let seed = seed.unwrap_or(self.seeds().first);
+    pub fn plan_within(&self, seed: u64, limits: &Limits) -> Result<Plan, ScenarioError> {
         let plan = match self {
             ResolvedInput::Swarm(focus) => {
                 let text = swarm::expand_for(seed, *focus).to_text();

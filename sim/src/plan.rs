@@ -274,6 +274,33 @@ pub enum PartitionMember {
     Rest,
 }
 
+/// The group of each of the `nodes`, by the indices that `resolve` gives. Returns `None` if a named
+/// node cannot be resolved, because the partition would then not be the one that the plan means.
+pub fn partition_groups(
+    groups: &[Vec<PartitionMember>],
+    nodes: usize,
+    resolve: impl Fn(Who) -> Option<usize>,
+) -> Option<Vec<Option<usize>>> {
+    let mut of_node = vec![None; nodes];
+    let mut unnamed = Vec::new();
+    for (group, members) in groups.iter().enumerate() {
+        for member in members {
+            if let PartitionMember::One(who) = member {
+                of_node[resolve(*who)?].get_or_insert(group);
+            } else if let PartitionMember::Others(count) = member {
+                unnamed.push((0..*count).map(move |_| group));
+            }
+        }
+    }
+    let is_rest = |group: &Vec<PartitionMember>| group.contains(&PartitionMember::Rest);
+    let rest = groups.iter().position(is_rest);
+    let mut unnamed = unnamed.into_iter().flatten();
+    for group in of_node.iter_mut().filter(|it| it.is_none()) {
+        *group = unnamed.next().or(rest);
+    }
+    Some(of_node)
+}
+
 /// The directed links between two sets of nodes. An empty set means every node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetworkLinks {
@@ -296,6 +323,25 @@ impl NetworkLinks {
     pub(crate) fn between(from: Vec<Who>, to: Vec<Who>) -> NetworkLinks {
         let both = true;
         NetworkLinks { from, to, both }
+    }
+
+    /// Each link among the `nodes`, by the indices that `resolve` gives.
+    pub fn pairs(
+        &self,
+        nodes: usize,
+        resolve: impl Fn(Who) -> Option<usize>,
+    ) -> BTreeSet<(usize, usize)> {
+        let side = |named: &[Who]| -> Vec<usize> {
+            match named {
+                [] => (0..nodes).collect(),
+                named => named.iter().filter_map(|who| resolve(*who)).collect(),
+            }
+        };
+        let (from, to) = (side(&self.from), side(&self.to));
+        let to_all = |from: usize| to.iter().map(move |to| (from, *to));
+        let there = from.iter().copied().flat_map(to_all);
+        let back = |(from, to)| self.both.then_some((to, from));
+        there.clone().chain(there.filter_map(back)).collect()
     }
 
     /// Removes the named nodes that `keep` refuses. Returns false if a side has lost all of its

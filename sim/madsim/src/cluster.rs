@@ -7,13 +7,15 @@ use std::time::Duration;
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::NodeId as Machine;
-use madsim::time::{Instant, sleep};
-use quorate_sim::plan::{Plan, RaftRole, Who};
+use madsim::time::{Instant, sleep_until};
+use quorate_runtime::Role;
+use quorate_sim::plan::Plan;
+use quorate_sim::scenario;
 use quorate_sim::span::Span;
 
 use crate::certificates;
 use crate::member::{self, Client, NodeFixture, lock};
-use crate::runtime::ClusterNetworkManager;
+use crate::runtime::{ClusterNetworkManager, Cuts};
 use crate::services::{self, Bank};
 use crate::verdict::Record;
 
@@ -27,8 +29,7 @@ struct SimNode {
 pub struct Cluster {
     machines: BTreeMap<u64, SimNode>,
     down: BTreeSet<u64>,
-    /// Each closed direction, and the faults that keep it closed.
-    cuts: BTreeMap<(u64, u64), BTreeSet<usize>>,
+    cuts: Cuts,
     /// Each paused node, and the fault that paused it last.
     paused: BTreeMap<u64, usize>,
     started: Instant,
@@ -48,14 +49,15 @@ impl Cluster {
         });
         let record = Arc::new(Mutex::new(Record::new()));
         let issued = certificates::issue(plan.nodes).expect("certificates can be made");
-        let mut machines = BTreeMap::new();
+        let (mut machines, cuts) = (BTreeMap::new(), Cuts::default());
         let simulation = Handle::current();
         let duration = |span: Span| Duration::from_nanos(span.ns().max(1_000_000));
         for (node, certificates) in issued {
             let node_fixture = NodeFixture {
                 node,
                 nodes: plan.nodes,
-                voters: plan.voters,
+                config: scenario::config(plan, node, 0).expect("the plan was checked"),
+                cuts: cuts.clone(),
                 seed: plan.seed,
                 interval: duration(plan.workload.interval),
                 transfers: plan.workload.transactions.map(duration),
@@ -69,7 +71,7 @@ impl Cluster {
             let target = node_fixture.clone();
             let builder = simulation.create_node().name(format!("n{node}"));
             let builder = builder
-                .ip(member::ip(node))
+                .ip(member::address(node).ip())
                 .init(move || member::run_node(target.clone()));
             machines.insert(
                 node,
@@ -89,7 +91,7 @@ impl Cluster {
                 madsim::task::spawn(client);
             }
         }
-        let (down, cuts, paused) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+        let (down, paused) = (BTreeSet::new(), BTreeMap::new());
         Cluster {
             machines,
             down,
@@ -100,14 +102,13 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass.
-    pub async fn advance(&self, millis: u64) {
-        sleep(Duration::from_millis(millis)).await;
-    }
-
-    /// Simulated milliseconds since the start.
-    pub fn elapsed_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    /// Lets time pass until a moment of the plan.
+    pub async fn advance_to(&self, at: Span) {
+        let at = self.started + Duration::from_nanos(at.ns());
+        // The shortest sleep takes a millisecond, which would separate simultaneous events.
+        if Instant::now() < at {
+            sleep_until(at).await;
+        }
     }
 
     /// All nodes' numbers.
@@ -128,17 +129,18 @@ impl Cluster {
         lock(client).manager.clone()
     }
 
-    /// The node that the plan refers to right now.
-    pub fn resolve(&self, who: Who) -> Option<u64> {
-        let leader = lock(&self.record).leader();
-        match who {
-            Who::Node(node) => self.machines.contains_key(&node).then_some(node),
-            Who::Role(RaftRole::Leader) => leader,
-            Who::Role(RaftRole::Follower) => self
-                .nodes()
-                .into_iter()
-                .find(|node| Some(*node) != leader && self.is_up(*node)),
+    /// The node that leads the highest term, and the first follower.
+    pub async fn leader_and_follower(&self) -> (Option<u64>, Option<u64>) {
+        let (mut leader, mut follower) = (None, None);
+        for node in self.nodes() {
+            if let Some(manager) = self.manager(node)
+                && let Ok(status) = manager.status().await
+            {
+                leader = leader.max((status.role == Role::Leader).then_some((status.term, node)));
+                follower = follower.or((status.role == Role::Follower).then_some(node));
+            }
         }
+        (leader.map(|(_, node)| node), follower)
     }
 
     /// Whether a node's process runs.
@@ -197,7 +199,10 @@ impl Cluster {
             return;
         };
         if from != to {
-            self.cuts.entry((from, to)).or_default().insert(fault);
+            lock(&self.cuts)
+                .entry((from, to))
+                .or_default()
+                .insert(fault);
             NetSim::current().clog_link(a, b);
         }
     }
@@ -205,7 +210,7 @@ impl Cluster {
     /// Counts the closed directions as the failure of one node if all touch it, else of two.
     pub fn count_cuts(&self) {
         let touch = |node: &u64| {
-            self.cuts
+            lock(&self.cuts)
                 .keys()
                 .all(|(from, to)| from == node || to == node)
         };
@@ -217,14 +222,15 @@ impl Cluster {
         let (Some(a), Some(b)) = (self.machine(from), self.machine(to)) else {
             return;
         };
-        if self.cuts.remove(&(from, to)).is_some() {
+        if lock(&self.cuts).remove(&(from, to)).is_some() {
             NetSim::current().unclog_link(a, b);
         }
     }
 
     /// Opens every direction.
     pub fn heal_all(&mut self) {
-        for (from, to) in self.cuts.keys().copied().collect::<Vec<_>>() {
+        let closed = Vec::from_iter(lock(&self.cuts).keys().copied());
+        for (from, to) in closed {
             self.open(from, to);
         }
     }
@@ -234,10 +240,10 @@ impl Cluster {
         if let Some((&node, _)) = self.paused.iter().find(|(_, by)| **by == fault) {
             self.resume(node);
         }
-        let all = self.cuts.iter_mut();
-        let ended =
-            all.filter_map(|(pair, by)| (by.remove(&fault) && by.is_empty()).then_some(*pair));
-        for (from, to) in ended.collect::<Vec<_>>() {
+        let ended: Vec<_> = (lock(&self.cuts).iter_mut())
+            .filter_map(|(pair, by)| (by.remove(&fault) && by.is_empty()).then_some(*pair))
+            .collect();
+        for (from, to) in ended {
             self.open(from, to);
         }
     }

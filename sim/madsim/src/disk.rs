@@ -2,11 +2,13 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::time::sleep;
 use quorate_runtime::{Disk, Pending, Segment, Write};
+
+use crate::member::lock;
 
 /// How long a sync takes.
 const SYNC: Duration = Duration::from_millis(1);
@@ -23,41 +25,30 @@ pub struct SimDisk {
     pub durable_log: DurableLog,
 }
 
-impl SimDisk {
-    fn change<T>(&self, change: impl FnOnce(&mut Vec<Segment>) -> T) -> io::Result<T> {
-        Ok(change(
-            &mut self
-                .durable_log
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        ))
-    }
-}
-
 impl Disk for SimDisk {
     fn name(&self) -> PathBuf {
         PathBuf::from(format!("disk of n{}", self.node))
     }
 
     fn load(&mut self) -> Pending<'_, Vec<Segment>> {
-        Box::pin(async { self.change(|segments| segments.clone()) })
+        Box::pin(async { Ok(lock(&self.durable_log).clone()) })
     }
 
     fn resume(&mut self, len: u64) -> Pending<'_, ()> {
         Box::pin(async move {
             let len = usize::try_from(len).map_err(io::Error::other)?;
-            self.change(|segments| {
-                if let Some(last) = segments.last_mut() {
-                    last.bytes.truncate(len);
-                }
-            })
+            if let Some(last) = lock(&self.durable_log).last_mut() {
+                last.bytes.truncate(len);
+            }
+            Ok(())
         })
     }
 
     fn write(&mut self, write: Write) -> Pending<'_, ()> {
         Box::pin(async move {
             sleep(SYNC).await;
-            self.change(|segments| write.perform(segments))
+            write.perform(&mut lock(&self.durable_log));
+            Ok(())
         })
     }
 }

@@ -4,8 +4,9 @@
 //! synced. It observes public events, not the internal state of a node.
 
 use quorate_sim::expect::{Claim, Count, Expectation, When};
-use quorate_sim::plan::{CrashPoint, DiskOutcome, Fault, Plan, Preset, Quality};
+use quorate_sim::plan::{CrashPoint, DiskOutcome, Fault, Plan, Quality};
 use quorate_sim::scenario::Limits;
+use quorate_sim::span::Span;
 
 /// The checks that refuse unsupported plans.
 pub const LIMITS: Limits = Limits {
@@ -58,14 +59,14 @@ fn fault(fault: &Fault) -> Option<&'static str> {
     }
 }
 
-fn claim(expectation: &Expectation) -> Option<&'static str> {
-    const AT_THE_END: &str = "it checks such counts only at the end";
+fn claim(expectation: &Expectation, end: Span) -> Option<&'static str> {
     match (&expectation.claim, expectation.when) {
-        (Claim::Count(Count::Leaders | Count::Acknowledged | Count::Stale, ..), When::By(_)) => {
-            None
+        (Claim::Count(Count::Leaders | Count::Acknowledged, ..), When::By(_)) => None,
+        (Claim::Count(Count::Leaders | Count::Acknowledged, ..), _) => {
+            Some("it reads a count only at a given moment")
         }
-        (Claim::Count(Count::Leaders | Count::Acknowledged | Count::Stale, ..), _) => {
-            Some(AT_THE_END)
+        (Claim::Count(Count::Stale, ..), when) => {
+            (when != When::By(end)).then_some("it writes under stale epochs only at the end")
         }
         (Claim::Count(..) | Claim::Gap(..), _) => Some("it does not count that"),
         (
@@ -105,28 +106,19 @@ fn head(plan: &Plan) -> Vec<(&'static str, &'static str)> {
     if plan.disk != quiet.disk {
         found.push(("disk", "its disk has one speed"));
     }
-    if plan.preset != Preset::Lan {
-        found.push(("preset", "its nodes have the preset `lan`"));
-    }
-    if !plan.settings.is_empty() {
-        found.push(("config", "its nodes have the preset `lan`"));
-    }
     if !plan.absent.is_empty() {
         found.push(("absent", "its nodes all join"));
     }
     if plan.discovery {
         found.push(("discovery", "its hosts call `join_cluster`"));
     }
-    if !plan.zones.is_empty() {
-        found.push(("zones", "its nodes have no zones"));
-    }
     if plan.workload.requests > 0 || plan.workload.begin != quiet.workload.begin {
         found.push(("clients", "its clients write from the start until the end"));
     }
-    if plan.readers != quiet.readers {
+    if plan.readers != quiet.readers && plan.readers.readers > 0 {
         found.push(("readers", "it has none"));
     }
-    if plan.workload.messages != quiet.workload.messages {
+    if ![None, quiet.workload.messages].contains(&plan.workload.messages) {
         found.push(("messages", "its hosts send messages only through `senders`"));
     }
     if plan.mutant.is_some() {

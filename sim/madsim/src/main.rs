@@ -33,6 +33,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use quorate_sim::input_resolution::ResolvedInput;
 use quorate_sim::plan::Plan;
+use quorate_sim::scenario::{ScenarioError, Seeds};
 use quorate_sim::scenarios;
 
 /// Exit code of a violation.
@@ -53,16 +54,16 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum CliCommand {
-    /// List the built-in scenarios.
+    /// List the built-in scenarios that this engine can run.
     List,
     /// Run a scenario or a plan file.
     Run {
         /// The name of a scenario, or the path of a scenario or plan file.
         what: String,
-        /// The seed. Defaults to the one in the file, or 1.
+        /// The seed. Default: the seeds in the file, or 1.
         #[arg(long)]
         seed: Option<u64>,
-        /// Print the report as one JSON object.
+        /// Print the report of each seed as one JSON object.
         #[arg(long)]
         json: bool,
     },
@@ -71,19 +72,29 @@ enum CliCommand {
 fn main() -> ExitCode {
     match Arguments::parse().verb {
         CliCommand::List => {
-            for scenario in scenarios::ALL.iter().filter_map(|it| it.read().ok()) {
+            let all = scenarios::ALL.iter().filter_map(|it| it.read().ok());
+            for scenario in all.filter(|it| it.plan_within(1, &limits::LIMITS).is_ok()) {
                 println!("{:<16} {}", scenario.name, scenario.about);
             }
             ExitCode::SUCCESS
         }
         CliCommand::Run { what, seed, json } => {
-            let input = ResolvedInput::find(&what);
-            match input.and_then(|input| input.plan_within(seed, &limits::LIMITS)) {
-                Ok(plan) => run(plan, json),
-                Err(why) => usage(&why.to_string()),
-            }
+            run_all(&what, seed, json).unwrap_or_else(|why| usage(&why.to_string()))
         }
     }
+}
+
+fn run_all(what: &str, seed: Option<u64>, json: bool) -> Result<ExitCode, ScenarioError> {
+    let input = ResolvedInput::find(what)?;
+    let seeds = seed.map_or(input.seeds(), Seeds::one);
+    let mut code = ExitCode::SUCCESS;
+    for seed in seeds.first..=seeds.last {
+        let of_seed = run(input.plan_within(seed, &limits::LIMITS)?, json);
+        if of_seed != ExitCode::SUCCESS {
+            code = of_seed;
+        }
+    }
+    Ok(code)
 }
 
 fn usage(why: &str) -> ExitCode {

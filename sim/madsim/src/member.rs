@@ -1,24 +1,23 @@
 //! One boot of one node: the shipped runtime, a client beside it, and a log of its events.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use madsim::time::sleep;
 use quorate_core::id::{ClientId, Epoch, RequestId, RoleName};
+use quorate_core::node::ValidConfig;
 use quorate_core::seed::Seed;
-use quorate_runtime::{ClusterEvent, NodeId, Placement, control};
+use quorate_runtime::{Builder, ClusterEvent, control};
 use quorate_sim::plan::Senders;
 
 use crate::certificates::Certificates;
 use crate::disk::{DurableLog, SimDisk};
-use crate::runtime::ClusterNetworkManager;
+use crate::runtime::{ClusterNetworkManager, Cuts, MadsimRuntime};
 use crate::senders;
 use crate::services::{self, Bank};
 use crate::verdict::Record;
 
-/// The port all nodes listen on; each has an address of its own.
-const PORT: u16 = 7000;
 /// The pause of a client after a failure.
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long the client waits for one answer before it asks again.
@@ -31,8 +30,10 @@ pub struct NodeFixture {
     pub node: u64,
     /// The size of the cluster.
     pub nodes: u64,
-    /// Nodes 1 to `voters` are the initial voters.
-    pub voters: u64,
+    /// Its configuration, the same as on `des`.
+    pub config: ValidConfig,
+    /// The cuts of the network.
+    pub cuts: Cuts,
     /// The plan's seed.
     pub seed: u64,
     /// The pause of the client between two writes.
@@ -73,13 +74,7 @@ pub struct Client {
 
 /// Where a node listens.
 pub fn address(node: u64) -> SocketAddr {
-    SocketAddr::new(ip(node), PORT)
-}
-
-/// A node's own address.
-pub fn ip(node: u64) -> IpAddr {
-    let [.., high, low] = node.to_be_bytes();
-    IpAddr::V4(Ipv4Addr::new(10, 0, high, low))
+    quorate_sim::scenario::address(node, 0)
 }
 
 /// The role the clients write under.
@@ -129,11 +124,14 @@ async fn start(node_fixture: &NodeFixture) -> Result<ClusterNetworkManager, Stri
         .certificates
         .identity()
         .map_err(|error| error.to_string())?;
-    let manager = ClusterNetworkManager::builder(address(node_fixture.node))
+    let mut config = (*node_fixture.config).clone();
+    if node_fixture.senders.is_some() {
+        config.transport.message_bytes_max = senders::MESSAGE_BYTES_MAX;
+    }
+    let runtime = MadsimRuntime::of(node_fixture.node, node_fixture.cuts.clone());
+    let manager = Builder::new(runtime, config.address)
         .identity(identity)
-        .voters((1..=node_fixture.voters).map(NodeId))
-        .role(primary(), Placement::Leader)
-        .configure(|config| config.transport.message_bytes_max = senders::MESSAGE_BYTES_MAX)
+        .configure(move |it| *it = config)
         .disk(Box::new(disk))
         .participant(node_fixture.bank.clone())
         .seed(Seed::from_number(node_fixture.seed).part(node_fixture.node))

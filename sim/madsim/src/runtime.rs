@@ -1,7 +1,9 @@
 //! The `Runtime` trait on madsim: simulated sockets, tasks and time, on one thread.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use madsim::net::{TcpListener, TcpStream};
@@ -10,19 +12,45 @@ use quorate_core::time::Time;
 use quorate_runtime::runtime::{Reader, Runtime, Work, Writer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
+use crate::member::{self, lock};
+
+/// How long TCP waits before it repeats the first packet of a connection.
+const SYN_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// One node of a cluster, on madsim.
 pub type ClusterNetworkManager = quorate_runtime::ClusterNetworkManager<MadsimRuntime>;
 
-#[derive(Clone, Copy, Debug)]
+/// Each closed direction between two nodes, and the faults that keep it closed.
+pub type Cuts = Arc<Mutex<BTreeMap<(u64, u64), BTreeSet<usize>>>>;
+
+#[derive(Clone, Debug)]
 pub struct MadsimRuntime {
     started: Instant,
+    node: u64,
+    cuts: Cuts,
+}
+
+impl MadsimRuntime {
+    /// The runtime of one boot of a node.
+    pub fn of(node: u64, cuts: Cuts) -> MadsimRuntime {
+        let started = Instant::now();
+        MadsimRuntime {
+            started,
+            node,
+            cuts,
+        }
+    }
+
+    /// Whether a direction between this node and `address` is closed.
+    fn is_cut_from(&self, address: SocketAddr) -> bool {
+        let is_ours = |near, far| near == self.node && member::address(far) == address;
+        (lock(&self.cuts).keys()).any(|&(from, to)| is_ours(from, to) || is_ours(to, from))
+    }
 }
 
 impl Default for MadsimRuntime {
     fn default() -> MadsimRuntime {
-        MadsimRuntime {
-            started: Instant::now(),
-        }
+        MadsimRuntime::of(0, Cuts::default())
     }
 }
 
@@ -35,6 +63,10 @@ impl Runtime for MadsimRuntime {
     type Datagrams = !;
 
     async fn connect(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        // madsim would refuse the connection, and a partition would look like a dead process.
+        while self.is_cut_from(address) {
+            madsim::time::sleep(SYN_TIMEOUT).await;
+        }
         TcpStream::connect(address).await
     }
 

@@ -8,16 +8,13 @@ use std::collections::BTreeMap;
 use madsim::time::Instant;
 use quorate_core::id::Term;
 use quorate_runtime::{ClusterEvent, NodeId, TransactionId, control};
-use quorate_sim::expect::{Claim, Count};
+use quorate_sim::expect::{Claim, Count, Expectation};
 use quorate_sim::plan::Plan;
 use quorate_sim::trace::Trace;
 
 use crate::cluster::Cluster;
 use crate::member;
 use crate::senders::{self, Sends};
-
-/// How long after the end of the plan the last answers may take.
-pub const DRAIN_TIMEOUT_MS: u64 = 15_000;
 
 /// Everything observed so far.
 #[derive(Debug)]
@@ -130,11 +127,6 @@ impl Record {
         self.violations.push((checker, what));
     }
 
-    /// The leader of the highest known term.
-    pub fn leader(&self) -> Option<u64> {
-        self.leaders.last_key_value().map(|(_, leader)| leader.0)
-    }
-
     /// Adds a line to the trace hash.
     pub fn trace(&mut self, line: &str) {
         let nanos = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
@@ -206,25 +198,20 @@ impl Report {
 /// Runs the final checks: progress since the heal, no lost or repeated write, agreeing member
 /// lists, fencing of the first epoch, the accounts, the sends, and the plan's expectations.
 pub async fn check_final_state(plan: &Plan, cluster: &Cluster, healed: u64) -> Report {
-    let mut found = Vec::new();
+    let mut found = check_recovery(cluster, healed).await;
     let acknowledged = cluster.acknowledged();
-    if acknowledged <= healed {
-        found.push((
-            "progress",
-            "no write was acknowledged after the heal".to_string(),
-        ));
-    }
     if cluster.clients_are_busy() {
         found.push(("progress", "a request was never answered".to_string()));
     }
     for node in cluster.nodes() {
         check_registers(cluster, node, &mut found).await;
-        check_members(cluster, node, &mut found).await;
     }
     check_fencing(cluster, &mut found).await;
     check_accounts(plan, cluster, &mut found);
     check_sends(plan, cluster, &mut found).await;
-    check_expectations(plan, cluster, acknowledged, &mut found);
+    for expectation in plan.expect.iter().filter(|it| is_judged_last(it)) {
+        check_expectation(cluster, expectation);
+    }
     let mut record = member::lock(&cluster.record);
     record.violations.append(&mut found);
     Report {
@@ -261,34 +248,34 @@ async fn check_sends(plan: &Plan, cluster: &Cluster, found: &mut Found) {
     }
 }
 
-fn check_expectations(plan: &Plan, cluster: &Cluster, acknowledged: u64, found: &mut Found) {
-    let record = member::lock(&cluster.record);
-    let (leaders, refused) = (record.leaders.len() as u64, record.refused);
-    for expectation in &plan.expect {
-        let Claim::Count(what, compare, number) = expectation.claim else {
-            unreachable!("refused before the run")
-        };
-        let got = match what {
-            Count::Leaders => leaders,
-            Count::Acknowledged => acknowledged,
-            Count::Stale => refused,
-            Count::Terms
-            | Count::Lost
-            | Count::Suspicions
-            | Count::Deaths
-            | Count::SessionsLost
-            | Count::SessionsSaved
-            | Count::TransactionsCommitted
-            | Count::RollingRestarts => {
-                unreachable!("refused before the run")
-            }
-        };
-        if !compare.holds(got, number) {
-            found.push((
-                "expectations",
-                format!("expected {expectation}; found {got}"),
-            ));
-        }
+/// Whether an expectation counts the stale writes of the final checks.
+pub fn is_judged_last(expectation: &Expectation) -> bool {
+    matches!(expectation.claim, Claim::Count(Count::Stale, ..))
+}
+
+/// Judges an expectation by the counts so far.
+pub fn check_expectation(cluster: &Cluster, expectation: &Expectation) {
+    let Claim::Count(what, compare, number) = expectation.claim else {
+        unreachable!("refused before the run")
+    };
+    let acknowledged = cluster.acknowledged();
+    let mut record = member::lock(&cluster.record);
+    let got = match what {
+        Count::Leaders => record.leaders.len() as u64,
+        Count::Acknowledged => acknowledged,
+        Count::Stale => record.refused,
+        Count::Terms
+        | Count::Lost
+        | Count::Suspicions
+        | Count::Deaths
+        | Count::SessionsLost
+        | Count::SessionsSaved
+        | Count::TransactionsCommitted
+        | Count::RollingRestarts => unreachable!("refused before the run"),
+    };
+    if !compare.holds(got, number) {
+        let text = format!("expected {expectation}; found {got}");
+        record.violate("expectations", text);
     }
 }
 
@@ -339,19 +326,26 @@ fn check_accounts(plan: &Plan, cluster: &Cluster, found: &mut Found) {
     }
 }
 
-/// SWIM: once healed, every node sees every node as alive.
-async fn check_members(cluster: &Cluster, node: u64, found: &mut Found) {
-    let Some(manager) = cluster.manager(node) else {
-        return;
-    };
-    let alive = manager.get_alive_members().await.unwrap_or_default();
-    let alive: Vec<u64> = alive.iter().map(|member| member.node.0).collect();
-    if alive != cluster.nodes() {
-        found.push((
-            "membership_converges",
-            format!("n{node} sees {alive:?} alive"),
-        ));
+/// Checks that more than the `healed` writes are acknowledged, and that every node sees every node
+/// as alive.
+pub async fn check_recovery(cluster: &Cluster, healed: u64) -> Found {
+    let mut found = Vec::new();
+    if cluster.acknowledged() <= healed {
+        let text = "no write was acknowledged after the heal";
+        found.push(("progress", text.to_string()));
     }
+    for node in cluster.nodes() {
+        let alive = match cluster.manager(node) {
+            Some(manager) => manager.get_alive_members().await.unwrap_or_default(),
+            None => Vec::new(),
+        };
+        let alive: Vec<u64> = alive.iter().map(|member| member.node.0).collect();
+        if alive != cluster.nodes() {
+            let text = format!("n{node} sees {alive:?} alive");
+            found.push(("membership_converges", text));
+        }
+    }
+    found
 }
 
 /// Checks that a write under a stale epoch is refused.

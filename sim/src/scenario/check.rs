@@ -9,7 +9,7 @@ use super::problem::Place;
 use crate::checkers::Checkers;
 use crate::expect::When;
 use crate::margins::TRANSACTIONS_MARGIN;
-use crate::plan::{Fault, Hostile, NodeCommand, Who};
+use crate::plan::{Fault, Hostile, NodeCommand, Plan, Who};
 use crate::span::Span;
 
 /// Without `end`, a run with a heal lasts at least this long beyond the bound of the checker
@@ -26,6 +26,14 @@ const JUMPS_MAX: Span = Span::from_ms(36_500 * 24 * 3_600_000);
 /// Whether a fault may hit a node. `leader` and `follower` may turn out to be any node.
 fn may_hit(fault: &Fault, who: &Who) -> bool {
     (fault.names().iter()).any(|it| it == who || matches!(it, Who::Role(_)))
+}
+
+/// When a cluster must have recovered from the faults before the heal, if the plan has one.
+#[must_use]
+pub fn recovered_by(plan: &Plan) -> Option<Span> {
+    let heal = plan.heal?;
+    let bound = Span::from_ns(Checkers::of(plan).progress.bound_ns());
+    Some(heal.plus(bound).plus(AFTER_PROGRESS))
 }
 
 impl Draft {
@@ -50,17 +58,13 @@ impl Draft {
             }
         }
         for (place, expectation) in self.expects.iter().zip(&self.plan.expect) {
-            if let Some(why) = (limits.claim)(expectation) {
+            if let Some(why) = (limits.claim)(expectation, self.plan.end) {
                 let what = format!("{engine} cannot judge `expect {expectation}`: {why}");
                 problems.push(place.problem(what));
             }
         }
         for (word, why) in (limits.head)(&self.plan) {
-            let place = match word {
-                "config" => self.settings.first(),
-                word => self.declared.get(word),
-            };
-            let place = place.unwrap_or(&Place::START);
+            let place = self.declared.get(word).unwrap_or(&Place::START);
             problems.push(place.problem(format!("{engine} cannot do `{word}`: {why}")));
         }
     }
@@ -71,10 +75,7 @@ impl Draft {
 
     fn resolve_end(&mut self) {
         if !self.declared.contains_key("end") {
-            let healed = self.plan.heal.map_or(Span::ZERO, |heal| {
-                let bound = Span::from_ns(Checkers::of(&self.plan).progress.bound_ns());
-                heal.plus(bound).plus(AFTER_PROGRESS)
-            });
+            let healed = recovered_by(&self.plan).unwrap_or(Span::ZERO);
             self.plan.end = healed.max(self.latest.plus(AFTER_LAST_EVENT));
             // A delayed restart moves the end only if it would not happen otherwise.
             for scheduled in &self.plan.faults {

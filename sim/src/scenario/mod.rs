@@ -33,11 +33,13 @@ mod values;
 use std::io::Read;
 use std::path::Path;
 
+pub use self::check::recovered_by;
 use self::draft::Draft;
 pub use self::problem::{Place, Problem, Problems, nearest};
 pub use self::settings::{NET, address, config};
 use crate::expect::Expectation;
 use crate::plan::{Fault, Plan};
+use crate::span::Span;
 
 /// The largest scenario file that is accepted.
 pub const FILE_BYTES_MAX: usize = 1 << 20;
@@ -73,8 +75,8 @@ pub struct Limits {
     pub engine: &'static str,
     /// Checks a fault.
     pub fault: fn(&Fault) -> Option<&'static str>,
-    /// Checks an expectation.
-    pub claim: fn(&Expectation) -> Option<&'static str>,
+    /// Checks an expectation of a run that ends at the given time.
+    pub claim: fn(&Expectation, Span) -> Option<&'static str>,
     /// Checks the header lines of a plan, and returns each unsupported keyword with the reason.
     pub head: fn(&Plan) -> Vec<(&'static str, &'static str)>,
 }

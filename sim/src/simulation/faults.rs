@@ -12,7 +12,7 @@ use crate::engine::Due;
 use crate::marks::Mark;
 use crate::plan::{
     CrashPoint, DiskOutcome, Fault, NetworkLinks, NodeCommand, PartitionMember, RaftRole,
-    RestartOptions, Who,
+    RestartOptions, Who, partition_groups,
 };
 use crate::record::What;
 use crate::span::Span;
@@ -309,17 +309,7 @@ impl Simulation {
     }
 
     fn each_pair(&self, links: &NetworkLinks) -> BTreeSet<(usize, usize)> {
-        let side = |named: &[Who]| -> Vec<usize> {
-            match named {
-                [] => (0..self.hosts.len()).collect(),
-                named => named.iter().filter_map(|who| self.resolve(*who)).collect(),
-            }
-        };
-        let (from, to) = (side(&links.from), side(&links.to));
-        let to_all = |from: usize| to.iter().map(move |to| (from, *to));
-        let there = from.iter().copied().flat_map(to_all);
-        let back = |(from, to)| links.both.then_some((to, from));
-        there.clone().chain(there.filter_map(back)).collect()
+        links.pairs(self.hosts.len(), |who| self.resolve(who))
     }
 
     fn open(&mut self, pairs: BTreeSet<(usize, usize)>) {
@@ -331,7 +321,8 @@ impl Simulation {
 
     /// Opens the links within each group and cuts all others.
     fn partition(&mut self, groups: &[Vec<PartitionMember>], until: Option<usize>) {
-        let Some(groups) = self.partition_groups(groups) else {
+        let Some(groups) = partition_groups(groups, self.hosts.len(), |who| self.resolve(who))
+        else {
             return;
         };
         self.network.end_cuts();
@@ -343,28 +334,5 @@ impl Simulation {
             }
         }
         self.release_held();
-    }
-
-    /// The group of each host. Returns `None` if a named node cannot be resolved, because the
-    /// partition would then not be the one that the plan means.
-    fn partition_groups(&self, groups: &[Vec<PartitionMember>]) -> Option<Vec<Option<usize>>> {
-        let mut hosts = vec![None; self.hosts.len()];
-        let mut unnamed = Vec::new();
-        for (group, members) in groups.iter().enumerate() {
-            for member in members {
-                if let PartitionMember::One(who) = member {
-                    hosts[self.resolve(*who)?].get_or_insert(group);
-                } else if let PartitionMember::Others(count) = member {
-                    unnamed.push((0..*count).map(move |_| group));
-                }
-            }
-        }
-        let is_rest = |group: &Vec<PartitionMember>| group.contains(&PartitionMember::Rest);
-        let rest = groups.iter().position(is_rest);
-        let mut unnamed = unnamed.into_iter().flatten();
-        for group in hosts.iter_mut().filter(|it| it.is_none()) {
-            *group = unnamed.next().or(rest);
-        }
-        Some(hosts)
     }
 }
