@@ -155,6 +155,12 @@ settings! {
 }
 
 impl Config {
+    /// How long senders wait for room, and how long pending traffic waits for a connection.
+    #[must_use]
+    pub fn give_up_after(&self) -> Duration {
+        self.retry_interval * self.attempts
+    }
+
     /// Bytes of one sender that the host may leave unread, over all its sessions: 82 MiB by
     /// default, the initial windows of two sessions. Flow control keeps one session below this,
     /// also when the windows of its streams have grown.

@@ -128,6 +128,8 @@ struct Backlog {
     until: Option<Time>,
     /// `Session::stream_frames` when the wait began.
     streamed: u64,
+    /// The bytes in the queue at that time.
+    queued: usize,
 }
 
 /// There is no connection.
@@ -172,12 +174,6 @@ impl<W> Traffic<W> {
             disconnected: None,
             last_disconnected: None,
         }
-    }
-
-    /// How long senders wait for room, and how long pending traffic waits for a connection.
-    fn give_up_after(&self) -> Duration {
-        let config = self.session.config();
-        config.retry_interval * config.attempts
     }
 
     // Sending.
@@ -227,8 +223,13 @@ impl<W> Traffic<W> {
                 let has_credit = self.session.has_credit(priority);
                 let is_stale = |it: Backlog| has_no_waiter || it.streamed != streamed;
                 if self.backlogs[class].is_none_or(|it| has_credit && is_stale(it)) {
-                    let until = Some(now + self.give_up_after());
-                    self.backlogs[class] = Some(Backlog { until, streamed });
+                    let until = Some(now + self.session.config().give_up_after());
+                    let queued = self.session.waiting_bytes(priority);
+                    self.backlogs[class] = Some(Backlog {
+                        until,
+                        streamed,
+                        queued,
+                    });
                 }
             }
             Err(_) => {}
@@ -474,7 +475,7 @@ impl<W> Traffic<W> {
         };
         let disconnected = Disconnected {
             dial: now + pause,
-            end: now + self.give_up_after(),
+            end: now + self.session.config().give_up_after(),
         };
         self.disconnected = Some(last.map_or(disconnected, |(disconnected, ..)| disconnected));
     }
@@ -512,6 +513,13 @@ impl<W> Traffic<W> {
             if let Some(backlog) = &mut self.backlogs[priority.index()]
                 && backlog.until.take_if(|at| *at <= now).is_some()
             {
+                // While the path empties the queue, the path is slow and perhaps not the reader.
+                let (config, queued) =
+                    (self.session.config(), self.session.waiting_bytes(priority));
+                if queued > 0 && queued + config.queue_bytes_max / 64 <= backlog.queued {
+                    (backlog.until, backlog.queued) = (Some(now + config.give_up_after()), queued);
+                    continue;
+                }
                 // The reader may be too slow for the first waiter, and not for shorter messages.
                 if let Some((&first, _)) = self.waiters_of(priority).next() {
                     self.blocked.remove(&first);

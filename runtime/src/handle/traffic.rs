@@ -57,7 +57,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::PeerBusy`] when a long message found no room there. [`Error::Backlog`] when the
     /// other host has made no room for the message, or for the rest of a long one, within
     /// `transport.attempts` times `transport.retry_interval`: the message does not arrive. Room
-    /// counts in steps of a 64th of `transport.credit_bytes`. [`Error::Disconnected`] when nothing
+    /// counts in steps of a 64th of `transport.credit_bytes`. The time starts anew while a slow
+    /// path empties the queue by a 64th in that time. [`Error::Disconnected`] when nothing
     /// was acknowledged for as long, or the other node ended the session or restarted: the
     /// message may have arrived. [`Error::Timeout`] when the other node stays connected but does
     /// not confirm the message, which may have arrived. That takes twice as long if this host sends
@@ -355,7 +356,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                     }
                     running => &running?.context,
                 };
-                let timeout = context.transport.retry_interval * context.transport.attempts;
+                let timeout = context.transport.give_up_after();
                 if self.has_stopped() {
                     return Err(self.stop_reason());
                 }

@@ -521,7 +521,7 @@ async fn report<S: Runtime>(
 /// Runs the timers of the session with a peer until the node stops or forgets the peer.
 async fn supervise<S: Runtime>(context: Arc<NodeContext<S>>, peer: Arc<Peer>) {
     let (runtime, config) = (&context.runtime, &context.transport);
-    let forget_after = config.retry_interval * config.attempts * FORGET_FACTOR;
+    let forget_after = config.give_up_after() * FORGET_FACTOR;
     let mut timer = ResettableTimer::new(runtime);
     loop {
         let watched = peer.on_watched();

@@ -48,10 +48,14 @@ struct Host {
 
 impl Host {
     fn new() -> Host {
+        Host::of(config())
+    }
+
+    fn of(config: Config) -> Host {
         let mut host = Host {
-            traffic: Traffic::new(config()),
-            link: Link::new(config(), hello(1, 1), None, NOW),
-            other: End::new(2),
+            traffic: Traffic::new(config.clone()),
+            link: Link::new(config.clone(), hello(1, 1), None, NOW),
+            other: End::of(config, 2),
             ended: Ended::new(),
         };
         host.exchange();
@@ -496,6 +500,24 @@ fn senders_to_a_class_that_stays_full_give_up() {
     a.exchange();
     a.traffic.submit(NOW, Priority::Low, message).unwrap();
     assert!(!a.traffic.is_stuck(Priority::Low));
+}
+
+/// With the default limits the whole window fits into the queue, and the reader sees little of it.
+#[test]
+fn class_is_not_stuck_while_a_slow_path_empties_its_queue() {
+    // A record has 16 KiB, and a 64th of the queue is 64 KiB.
+    for (records, is_stuck) in [(8, false), (2, true)] {
+        let mut a = Host::of(Config::LAN);
+        while a.offer(1000) {}
+        for millis in [6000, 12_000] {
+            (0..records).for_each(|_| a.exchange_record());
+            a.tick(millis);
+            assert!(!a.offer(1000), "there is no credit yet");
+            assert_eq!(a.traffic.is_stuck(Priority::Low), is_stuck, "{records}");
+        }
+        a.tick(18_000);
+        assert!(a.traffic.is_stuck(Priority::Low), "the path has stopped");
+    }
 }
 
 #[test]
