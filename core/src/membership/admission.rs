@@ -65,7 +65,7 @@ impl Membership {
 }
 
 /// At most this many live members are known by hearsay, plus one for each connection.
-const LIVE_MAX: usize = 8;
+pub(super) const LIVE_MAX: usize = 8;
 /// A node takes at most this many ids of live, dead and left members by hearsay, plus one for each
 /// connection. They count apart, so that an old cluster's tombstones do not keep new members out.
 const IDS_MAX: [usize; 3] = [16, 64, 64];

@@ -28,6 +28,7 @@
 
 use alloc::vec::Vec;
 
+use super::admission::LIVE_MAX;
 use super::message::{Join, JoinReply, Message, State, Sync, SyncReply, UPDATES_MAX, Update};
 use super::{JoinOutcome, Membership, PeerFault};
 use crate::fingerprint::{self, PARTS};
@@ -107,6 +108,12 @@ impl Membership {
 
     /// A page of the answer to this node's full sync.
     pub(super) fn on_join_reply(&mut self, now: Time, from: NodeId, reply: JoinReply) {
+        // This node may have asked several seeds. If the first answer exceeds the room for hearsay,
+        // the node joins through that seed, or the join would end with a part of the members.
+        let is_first = self.joining_through.is_some() && self.table.live().is_empty();
+        if is_first && reply.updates.len() > LIVE_MAX && self.rejoin.is_seed(from) {
+            self.joining_through = Some(from);
+        }
         let about_me = self.merge_page(now, from, reply.updates);
         if !reply.more {
             self.joining_through.take_if(|it| *it == from);

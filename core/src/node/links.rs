@@ -13,7 +13,7 @@
 //!   comes over the detour.
 //! * I2: at most one dial per address is under way.
 //! * I3: an outbox holds at most [`OUTBOX_MAX`] messages per node. A message that is older than
-//!   [`OUTBOX_AGE`] is never sent.
+//!   [`OUTBOX_AGE`], and than the timeout of a probe, is never sent.
 //! * I4: a handshake alone does not take the messages away from an established direct connection. A
 //!   member that is dialled can pipe the bytes to a third node, and drop them after the handshake.
 //!   So a dial of another address does not replace it, and the end that accepts a connection sends
@@ -187,12 +187,18 @@ pub(super) struct Links {
     /// Dials under way, and whether all members at the address were known before: a refusal says
     /// nothing of a process that started since.
     dialing: BTreeMap<SocketAddr, bool>,
+    outbox_age: Duration,
     random: Random,
 }
 
 impl Links {
-    /// No connections yet.
-    pub(super) fn new(me: NodeId, my_address: SocketAddr, random: Random) -> Links {
+    /// No connections yet. A probe may wait for its connection until its `probe_timeout`.
+    pub(super) fn new(
+        me: NodeId,
+        my_address: SocketAddr,
+        probe_timeout: Duration,
+        random: Random,
+    ) -> Links {
         Links {
             me,
             my_address,
@@ -202,6 +208,7 @@ impl Links {
             outboxes: IdMap::default(),
             detours: BTreeSet::new(),
             dialing: BTreeMap::new(),
+            outbox_age: OUTBOX_AGE.max(probe_timeout),
             random,
         }
     }
@@ -219,6 +226,7 @@ impl Links {
                 is_refused,
             } => self.on_dial_failed(now, address, is_refused, out),
             Input::Known { node, address } => {
+                let was_mesh = self.routes.len() <= MESH_MAX;
                 let route = self.route(node);
                 route.address = Some(address);
                 if let Some(connections) = &mut route.connections {
@@ -228,6 +236,12 @@ impl Links {
                     *knew_all = false;
                 }
                 self.dial_if_in_mesh(now, node, voters, out);
+                if was_mesh && self.routes.len() > MESH_MAX {
+                    // In a mesh, a voter with a lower id would have dialled this node.
+                    for voter in voters.iter() {
+                        self.dial_if_in_mesh(now, voter, voters, out);
+                    }
+                }
             }
             Input::Gone { node } => self.on_gone(node, voters),
             Input::Rejected { by } => self.route(by).address = None,
@@ -387,7 +401,7 @@ impl Links {
         let outbox = self.outboxes.remove(&peer.node).unwrap_or_default();
         self.route(peer.node).address = Some(address);
         for (since, message) in outbox {
-            if now.since(since) < OUTBOX_AGE {
+            if now.since(since) < self.outbox_age {
                 out.push(Output::Act(Action::send(link, peer.node, message)));
             }
         }
@@ -507,7 +521,7 @@ impl Links {
                 continue;
             };
             let before = outbox.len();
-            outbox.retain(|(since, _)| now.since(*since) < OUTBOX_AGE);
+            outbox.retain(|(since, _)| now.since(*since) < self.outbox_age);
             let messages = before - outbox.len();
             if messages > 0 {
                 let dropped = Notice::OutboxDropped { to: node, messages };
@@ -629,7 +643,7 @@ mod tests {
 
     fn links(me: u64) -> Links {
         let random = Seed::from_number(me).stream(Stream::Links);
-        Links::new(NodeId(me), address(me), random)
+        Links::new(NodeId(me), address(me), Duration::ZERO, random)
     }
 
     fn address(node: u64) -> SocketAddr {
@@ -963,6 +977,20 @@ mod tests {
     }
 
     #[test]
+    fn probe_waits_for_a_slow_dial_until_its_timeout() {
+        for (up_at, is_sent) in [(2900, true), (3000, false)] {
+            let (random, timeout) = (links(5).random, Duration::from_secs(3));
+            let mut links = Links::new(NodeId(5), address(5), timeout, random);
+            let (node, address) = (NodeId(3), address(3));
+            step(&mut links, 0, Input::Known { node, address });
+            step(&mut links, 0, send(3, 1));
+            let out = step(&mut links, up_at, up(1, 3, 1, true));
+            let probe = Output::Act(Action::send(LinkId(1), NodeId(3), message(1)));
+            assert_eq!(out.contains(&probe), is_sent);
+        }
+    }
+
+    #[test]
     fn learners_dial_only_the_voters_in_a_large_cluster() {
         let known = |node| Input::Known {
             node: NodeId(node),
@@ -982,6 +1010,18 @@ mod tests {
         assert_eq!(dialed(&step(&mut voter, 0, known(500))), 0);
         let out = step_with_voters(&mut learner, 0, Input::VotersChanged, &[3, 4]);
         assert_eq!(dialed(&out), 1);
+    }
+
+    #[test]
+    fn learner_dials_a_voter_that_it_knew_before_the_cluster_was_large() {
+        let mut learner = links(500);
+        let mut out = Vec::new();
+        for node in [3].into_iter().chain(100..200) {
+            let (node, address) = (NodeId(node), address(node));
+            out.extend(step(&mut learner, 0, Input::Known { node, address }));
+        }
+        let (address, expected) = (address(3), Some(NodeId(3)));
+        assert_eq!(out, [Output::Act(Action::Dial { address, expected })]);
     }
 
     #[test]

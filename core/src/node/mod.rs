@@ -336,7 +336,8 @@ impl Node {
         let new_log = begin_log(&config, &mut past, &seed);
         let raft = begin_raft(me, &config, past, &seed, now);
         let random = seed.stream(Stream::Control);
-        let links = Links::new(me.node, address, seed.stream(Stream::Links));
+        let probe_timeout = config.membership.probe_timeout;
+        let links = Links::new(me.node, address, probe_timeout, seed.stream(Stream::Links));
         let gossip = Gossip::new(config.gossip.clone(), me, seed.stream(Stream::Gossip));
         let cluster = Cluster::of(now, me, &membership, &gossip, links.direct(), &raft, &state);
         let roles = config.roles.iter().map(|spec| spec.name.clone());

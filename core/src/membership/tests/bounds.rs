@@ -285,6 +285,26 @@ fn joining_node_takes_a_whole_list_only_from_a_seed_that_it_dialled() {
     assert_eq!(joined(false, 200).live_others(), 1 + 8 + 1);
 }
 
+#[test]
+fn joining_node_takes_the_whole_list_of_the_seed_that_answers_first() {
+    for first in [2, 3] {
+        let mut machine = machine(1, 1);
+        let seeds = [2, 3].map(address).to_vec();
+        let up = |node| Input::LinkUp {
+            peer: peer(node, 1),
+            address: address(node),
+            dialed: true,
+        };
+        let updates = (2..202).map(|node| update(node, 1, State::Alive));
+        let (updates, more) = (updates.collect(), false);
+        let list = received(first, Message::JoinReply(JoinReply { updates, more }));
+        for input in [Input::Started, Input::Join { seeds }, up(2), up(3), list] {
+            step(&mut machine, Time(0), input);
+        }
+        assert_eq!(machine.live_others(), 200, "n{first}");
+    }
+}
+
 /// Otherwise each restart would add to the invented members.
 #[test]
 fn seed_of_a_small_cluster_adds_limited_room_for_hearsay() {
