@@ -613,9 +613,16 @@ fn snapshot_does_not_reject_a_removed_node_that_it_names_as_voter() {
     }
     let leader = cluster.node(1).view().status().leader.expect("elected").0;
     // The log is kept back to the previous snapshot.
-    for _ in 0..2 {
-        apply(&mut cluster, control::Command::Barrier);
-        assert!(ask(&mut cluster, leader, Command::Backup { offset: 0 }).is_ok());
+    while cluster.node(leader).view().raft().stats().snapshots_taken < 2 {
+        let role = harness::primary();
+        let state = cluster.node(leader).view().control().state().role(&role);
+        let write = control::Command::Write {
+            epoch: state.expect("granted").epoch,
+            role,
+            key: "key".into(),
+            value: vec![0; control::VALUE_MAX].into(),
+        };
+        apply(&mut cluster, write);
     }
     cluster.cut_off([]);
     cluster.run_until(20_000, "n5 has caught up", |c| has_caught_up(c, 5));

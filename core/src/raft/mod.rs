@@ -692,6 +692,9 @@ impl Raft {
     pub(crate) fn fit_window_to_queue(&mut self, queue_bytes: usize) {
         let fitting = queue_bytes / 4 * 3 / self.config.appends_in_flight_max;
         self.slot_bytes = self.slot_bytes.min(fitting);
+        // A whole message may leave while the window has any room, so it must fit into the rest.
+        let append = &mut self.config.bytes_per_append_max;
+        *append = (*append).min(queue_bytes / 5);
     }
 
     /// Whether this node is the only voter, and that configuration is committed.

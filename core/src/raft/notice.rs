@@ -24,7 +24,7 @@ pub enum Notice {
         /// What caused the change of role.
         cause: Cause,
     },
-    /// An election failed and is repeated. Reported for the 1st, 2nd, 4th, … failure in a row.
+    /// An election timed out and is repeated. Reported for the 1st, 2nd, 4th, … time in a row.
     ElectionRepeated {
         /// The term of the failed election.
         term: Term,
@@ -233,7 +233,7 @@ metrics! {
         pre_votes_started: Counter in Raft,
         /// Changes of the voters that this node began as leader.
         voter_changes: Counter in Raft,
-        /// Entries that this node appended as leader.
+        /// Proposals that this node appended as leader, without the entries of Raft itself.
         entries_proposed: Counter in Raft,
         /// Entries known to be committed.
         entries_committed: Counter in Raft,

@@ -153,7 +153,7 @@ impl Raft {
         let is_settled = self.has_committed_in_term();
         let index = self.read_index(now, reader);
         if is_settled && self.has_lease(now) {
-            self.stats.reads_by_lease += 1;
+            self.stats.reads_by_lease += u64::from(reader.lease_of(self.me).is_none());
             return self.out.push(reader.answer(Ok(index)));
         }
         let RaftState::Leader(state) = &mut self.state else {

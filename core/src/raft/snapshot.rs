@@ -207,6 +207,8 @@ pub(super) struct Compaction {
     pub(super) bytes_since_snapshot: usize,
     /// Raft has asked for a snapshot, and has not received the state yet.
     is_pending: bool,
+    /// The pending snapshot is for a backup, so it may follow the last one closely.
+    is_early: bool,
     /// The last snapshot that was due was too large.
     was_too_large: bool,
 }
@@ -224,7 +226,8 @@ pub(super) struct Compaction {
 /// A state that is too large is tried again after `REFUSED_BYTES` more.
 ///
 /// In memory the log is kept back to the previous snapshot, so that a follower that lags a little
-/// catches up by entries. `KEPT_BYTES` limits that when a snapshot was long overdue.
+/// catches up by entries. `KEPT_BYTES` limits that when a snapshot was long overdue. A snapshot for
+/// a backup keeps at least the bytes after which a snapshot is due.
 impl Raft {
     /// After how many bytes of committed entries the next snapshot is due.
     pub(super) fn snapshot_threshold(&self) -> usize {
@@ -251,6 +254,7 @@ impl Raft {
     /// Begins a snapshot on request, if entries were committed since the last one.
     pub(super) fn on_take_snapshot(&mut self) {
         if self.commit > self.snapshot_index() && self.begin_snapshot() {
+            self.compaction.is_early = true;
             self.out.push(Output::SnapshotDue { index: self.commit });
         }
     }
@@ -260,7 +264,7 @@ impl Raft {
     pub(super) fn begin_snapshot(&mut self) -> bool {
         let is_due = !self.compaction.is_pending && !self.log.voters_at(self.commit).1.is_joint();
         if is_due {
-            self.compaction.is_pending = true;
+            (self.compaction.is_pending, self.compaction.is_early) = (true, false);
             self.compaction.bytes_since_snapshot = 0;
         }
         is_due
@@ -285,9 +289,13 @@ impl Raft {
         let bytes = snapshot.meta().len;
         self.note(Notice::SnapshotTaken { index, bytes });
         self.persist_snapshot(&snapshot);
-        let kept_max = KEPT_BYTES.max(self.snapshot_threshold().saturating_mul(2));
+        let threshold = self.snapshot_threshold();
+        let kept_max = KEPT_BYTES.max(threshold.saturating_mul(2));
         self.snapshot = Some(snapshot);
-        self.log.drop_up_to(last);
+        self.log.drop_up_to(match self.compaction.is_early {
+            true => last.min(self.log.last_beyond(index, threshold)),
+            false => last,
+        });
         self.log.drop_up_to(self.log.last_beyond(index, kept_max));
     }
 

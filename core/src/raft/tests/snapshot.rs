@@ -231,6 +231,39 @@ fn asking_about_a_snapshot() -> (Raft, InstallSnapshot) {
 }
 
 #[test]
+fn snapshots_for_backups_keep_the_entries_that_a_follower_lacks() {
+    let mut raft = leading();
+    receive(&mut raft, 1000, 2, append_reply(1, 1, matched(1)));
+    for index in 2..=4 {
+        do_step(&mut raft, 1000, propose([super::helpers::data(index)]));
+        receive(&mut raft, 1000, 1, append_reply(1, 0, matched(index)));
+        receive(&mut raft, 1000, 2, append_reply(1, 1, matched(index)));
+        do_step(&mut raft, 1000, Input::TakeSnapshot);
+        let (index, state) = (LogIndex(index), Payload::from(alloc::vec![7; 10]));
+        do_step(&mut raft, 1000, Input::Compact { index, state });
+    }
+    assert_eq!((raft.snapshot_index().0, raft.base().0), (4, 0));
+}
+
+#[test]
+fn snapshot_parts_in_flight_fit_into_a_short_queue() {
+    let (mut raft, asked) = asking_about_a_snapshot();
+    raft.fit_window_to_queue(1500);
+    let reply = SnapshotReply {
+        term: asked.term,
+        round: asked.round,
+        index: LogIndex(39),
+        held: 0,
+    };
+    let sent = receive(&mut raft, 1060, 3, Message::SnapshotReply(reply));
+    let lens = sent
+        .iter()
+        .filter_map(sent_part)
+        .map(|it| it.part.bytes.len());
+    assert_matches!(lens.sum(), 1..=1500_usize);
+}
+
+#[test]
 fn interrupted_snapshot_transfer_goes_on_unless_the_follower_has_lost_its_part() {
     for (held, goes_on_with) in [(100, 39), (0, 40)] {
         let (mut raft, asked) = asking_about_a_snapshot();
