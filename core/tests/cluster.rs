@@ -405,6 +405,12 @@ fn timeline_of_a_failover_includes_the_silence_of_the_old_leader() {
     }
     assert_eq!(noticed.len(), 2, "one at each follower");
     assert!(noticed.iter().all(|it| *it >= timeout), "{noticed:?}");
+
+    cluster.cut_off([]);
+    cluster.run_for(2_000);
+    let stats = cluster.node(leader).view().metrics().placement;
+    let counts = (stats.failover_events, stats.failover_gaps.count());
+    assert_eq!(counts, (1, 0), "the old leader cannot measure its silence");
 }
 
 /// Creates a role and starts sessions. Returns the role's holder and the nodes that get buckets.

@@ -8,7 +8,7 @@
 //! get 2000 requests a second. After 30 s its buckets hold 60 000 requests, which are 1000 a second
 //! over the minute: it is hot. It stays hot until that average falls below 700 a second.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -59,7 +59,7 @@ pub struct HotSpots {
     buckets: VecDeque<Vec<Counter>>,
     /// When the latest bucket ends.
     until: Time,
-    hot: BTreeMap<Subject, u64>,
+    hot: BTreeSet<Subject>,
 }
 
 impl HotSpots {
@@ -85,15 +85,18 @@ impl HotSpots {
             // Less than a minute is counted now, so nothing cools.
             self.update_hot(false, changes);
         }
-        let mut hot = self.hot.keys();
+        let mut hot = self.hot.iter();
         hot.any(|(name, hot_key)| name == table && (hot_key.is_none() || *hot_key == key))
     }
 
     /// Evaluates the last minute and starts a new bucket.
     fn rotate(&mut self, now: Time, changes: &mut Vec<HotSpot>) {
         let idle = now.since(self.until).as_secs() / BUCKET.as_secs();
-        for _ in 0..=idle.min(BUCKETS as u64) {
-            self.update_hot(true, changes);
+        let idle = idle.min(BUCKETS as u64);
+        for nth in 0..=idle {
+            if nth == idle {
+                self.update_hot(true, changes);
+            }
             if self.buckets.len() == BUCKETS {
                 self.buckets.pop_front();
             }
@@ -110,25 +113,23 @@ impl HotSpots {
             *sum = (sum.0 + counter.count - counter.error, sum.1 + counter.count);
         }
         let mut hot = match may_cool {
-            true => BTreeMap::new(),
+            true => BTreeSet::new(),
             false => self.hot.clone(),
         };
-        for (subject, (at_least, at_most)) in sums {
-            let stays = self.hot.contains_key(subject) && at_most * 10 >= HOT_COUNT * LEAVE_TENTHS;
+        for (&subject, &(at_least, at_most)) in &sums {
+            let stays = self.hot.contains(subject) && at_most * 10 >= HOT_COUNT * LEAVE_TENTHS;
             if stays || at_least >= HOT_COUNT {
-                hot.insert(subject.clone(), at_least / WINDOW_SECONDS);
+                hot.insert(subject.clone());
             }
         }
-        let change = |((table, key), per_second): (&Subject, &u64), is_hot| HotSpot {
-            table: table.clone(),
-            key: *key,
-            per_second: *per_second,
+        let change = |subject: &Subject, is_hot| HotSpot {
+            table: subject.0.clone(),
+            key: subject.1,
+            per_second: sums.get(subject).map_or(0, |it| it.0 / WINDOW_SECONDS),
             is_hot,
         };
-        let begins = hot.iter().filter(|it| !self.hot.contains_key(it.0));
-        changes.extend(begins.map(|it| change(it, true)));
-        let ends = self.hot.iter().filter(|it| !hot.contains_key(it.0));
-        changes.extend(ends.map(|it| change(it, false)));
+        changes.extend(hot.difference(&self.hot).map(|it| change(it, true)));
+        changes.extend(self.hot.difference(&hot).map(|it| change(it, false)));
         self.hot = hot;
     }
 }
@@ -225,7 +226,14 @@ mod tests {
         assert_eq!(run(&mut spots, 0..61, 1500, 0).len(), 1);
         let changes = run(&mut spots, 100_000..100_001, 1, 0);
         assert_eq!(changes.len(), 1);
-        assert!(!changes[0].is_hot);
+        assert_eq!((changes[0].is_hot, changes[0].per_second), (false, 0));
+    }
+
+    #[test]
+    fn table_does_not_become_hot_after_its_requests_have_ended() {
+        let mut spots = HotSpots::default();
+        assert_eq!(run(&mut spots, 0..30, 2000, 0), []);
+        assert_eq!(run(&mut spots, 100_000..100_001, 1, 0), []);
     }
 
     #[test]

@@ -26,7 +26,8 @@ pub struct Unreachable {
 /// Which nodes of the cluster reach each other, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PartitionStatus {
-    /// Every node reaches every other.
+    /// Every node reaches every other. Members that have been dead for an hour no longer count, so
+    /// each side of a split that lasts longer reports this.
     #[default]
     Whole,
     /// There are groups without a path between them. A group cannot tell this from a simultaneous

@@ -346,7 +346,9 @@ impl Placer {
         let leader = (cluster.leader, cluster.is_by_transfer);
         if let Some((failover, is_by_transfer)) = self.timeline.review(now, leader, are_granted) {
             self.stats.failover_events += 1;
-            if cluster.voters.contains(cluster.me.node) {
+            // A leader that was cut off or paused does not know since when.
+            let is_measured = is_by_transfer || failover.from != cluster.me.node;
+            if is_measured && cluster.voters.contains(cluster.me.node) {
                 let gaps = match is_by_transfer {
                     true => &mut self.stats.transfer_gaps,
                     false => &mut self.stats.failover_gaps,

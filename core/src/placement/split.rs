@@ -260,7 +260,10 @@ impl Advisor {
         }
         self.view.has_quorum = cluster.has_quorum;
         self.poll.set(now + POLL);
-        let verdict = decide(&self.view, &self.reachable, self.strategy, now);
+        let verdict = match self.lost().any(matters) {
+            true => decide(&self.view, &self.reachable, self.strategy, now),
+            false => Verdict::GoOn,
+        };
         // A member that has long been lost must not turn a short stall into a stop.
         let is_recent = |at: Time| now.since(at) < STABLE_AFTER;
         let may_be_brief = !counts_nodes && self.quorum_lost.is_some_and(is_recent);

@@ -1763,9 +1763,13 @@ fn outage_that_is_over_does_not_count_towards_the_advice_to_stop() {
 }
 
 #[test]
-fn dead_learner_does_not_turn_a_short_loss_of_the_quorum_into_advice() {
+fn dead_member_does_not_turn_a_short_loss_of_the_quorum_into_advice() {
     let has_quorum = |secs| !(30..33).contains(&secs);
-    for outages in [&[(6, 5..100)][..], &[(6, 5..17), (6, 30..33)]] {
+    for outages in [
+        &[(5, 5..100)][..],
+        &[(6, 5..100)],
+        &[(6, 5..17), (6, 30..33)],
+    ] {
         let advice = seconds_of_advice(Strategy::LogBacked, outages, false, has_quorum);
         assert_eq!(advice, [0; 0], "{outages:?}");
     }
@@ -1780,7 +1784,8 @@ fn member_that_has_long_been_dead_does_not_make_restarts_add_up() {
 
 #[test]
 fn node_continues_when_it_has_a_quorum_again_although_voters_come_and_go() {
-    let outages = Vec::from_iter((12..100).step_by(9).map(|secs| (4, secs..secs + 5)));
+    let flaps = (12..100).step_by(9).map(|secs| (4, secs..secs + 5));
+    let outages = Vec::from_iter(flaps.chain([(5, 0..100)]));
     let advice = seconds_of_advice(Strategy::LogBacked, &outages, true, |secs| secs >= 30);
     assert_eq!(advice, [10, 30]);
 }
@@ -1857,6 +1862,12 @@ fn advice_with_unsteady_learner(
 fn learner_that_comes_and_goes_does_not_delay_the_advice_to_stop() {
     let advice = advice_with_unsteady_learner(&[], |secs| secs % 6 >= 3, |_| false);
     assert_eq!(advice, [10]);
+}
+
+#[test]
+fn learner_that_comes_and_goes_causes_no_advice_while_all_voters_are_connected() {
+    let advice = advice_with_unsteady_learner(&[2, 3], |secs| secs % 6 >= 3, |_| false);
+    assert_eq!(advice, [0; 0]);
 }
 
 #[test]

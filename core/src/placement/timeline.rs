@@ -1,9 +1,9 @@
 //! One timeline per failover: the last contact with the old leader, when its loss was noticed, when
 //! a new leader was elected, and when the new leader held the roles of the leader.
 //!
-//! Example: n1 leads and is killed. n2 last heard from it at 10.000 s, notices the broken
-//! connection at 10.002 s, knows n3 as the leader at 10.020 s, and has applied the grant of
-//! "primary" to n3 at 10.023 s. It reports 2, 20 and 23 ms.
+//! Example: n1 leads and is killed. n2 last heard from it at 10.000 s, sees the higher term of n3
+//! at 10.018 s, knows n3 as the leader at 10.020 s, and has applied the grant of "primary" to n3 at
+//! 10.023 s. It reports 18, 20 and 23 ms.
 
 use core::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::time::Time;
 /// How leadership went from one node to another, as this node saw it. All spans begin when this
 /// node last heard from the old leader. On a learner that can be a second before the leader failed,
 /// because learners get few heartbeats. In a transfer they begin when this node noticed it: the old
-/// leader worked until then.
+/// leader worked until then. On the old leader they begin when it steps down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Failover {
@@ -21,9 +21,9 @@ pub struct Failover {
     pub from: NodeId,
     /// The new one.
     pub to: NodeId,
-    /// Until the loss was noticed.
+    /// Until this node campaigned or saw a higher term.
     pub noticed: Duration,
-    /// Until a new leader was known.
+    /// Until a new leader was known. On that leader: until it had applied its first entry.
     pub elected: Duration,
     /// Until it held the roles of the leader: from then on requests are routed there.
     pub granted: Duration,
