@@ -134,11 +134,12 @@ impl HealthCheckResult {
             )
         }));
         let mut worst_links: Vec<LinkHealth> = view.links.to_vec();
-        // A link that does not work at all is a problem of a member or of a partition.
-        worst_links.retain(|link| link.state != LinkState::Good && link.quality > 0);
+        worst_links.retain(|link| link.state != LinkState::Good);
         worst_links.sort_by_key(|link| link.quality);
+        // A link that does not work at all is a problem of a member or of a partition.
+        let slow = worst_links.iter().filter(|link| link.quality > 0);
+        problems.extend(slow.take(WORST_LINKS_MAX).filter_map(problem_of_link));
         worst_links.truncate(WORST_LINKS_MAX);
-        problems.extend(worst_links.iter().filter_map(problem_of_link));
         problems.extend(certificate_left.map(|left| {
             let (node, ends) = (status.me.node, describe_expiry(left));
             format!(
@@ -463,8 +464,9 @@ mod tests {
         };
         let dead = (3..9).map(|node| (node, 0));
         view.links = Arc::new(dead.chain([(2, 300)]).map(link).collect());
-        let problems = HealthCheckResult::of(&view, None, &[]).problems;
-        assert!(problems.len() == 1 && problems[0].starts_with("the link with n2"));
+        let health = HealthCheckResult::of(&view, None, &[]);
+        assert!(health.problems.len() == 1 && health.problems[0].starts_with("the link with n2"));
+        assert_eq!(health.worst_links[0].quality, 0);
     }
 
     #[test]

@@ -146,7 +146,8 @@ impl<H> Entry<H> {
     }
 
     /// The cost of a request at the node, for a comparison with `other`. The request weighs as much
-    /// as one there, and the requests of other routers do not fade below those there.
+    /// as one there. The reported requests of other routers fade only down to their number at
+    /// `other`.
     pub(super) fn cost_beside(&self, other: &Load, by_connections: i32) -> i32 {
         let load = self.load();
         let one = (other.request_weight.load(Relaxed) >> 8).max(1);
@@ -190,7 +191,7 @@ impl<H> InFlight<H> {
         &self.shared.host
     }
 
-    /// Whether the node got this request during its ejection, because there was no better node.
+    /// Whether the node got this request during its ejection, as when all nodes fail.
     fn is_last_resort(&self, now: Time) -> bool {
         let load = &self.shared.load;
         load.is_ejected(now) && self.since.as_nanos() > load.ejected_at.load(Relaxed)
@@ -224,8 +225,8 @@ impl<H> InFlight<H> {
         // A node that fails fast must not look fast: each failure makes it look twice as slow.
         load.raise(now, took.max(load.doubled_latency()));
         if self.is_last_resort(now) {
-            // All nodes fail. If their ejections grew, the first that recovers would get all
-            // requests for minutes.
+            // No better node could take the request. If the ejections of all nodes grew, the first
+            // that recovers would get all requests for minutes.
             load.ejections.store(0, Relaxed);
         }
         load.count_failure(now);

@@ -14,8 +14,8 @@
 //!
 //! A busy host must not look like a bad link. A node that handles its timers late handles answers
 //! late as well, in several tasks, and the resulting deviation counts four times. So 16 times its
-//! own lateness is taken off the time: if timers are 1 ms late on average, 16 ms. That excuses no
-//! loss until it is as long as a retransmission.
+//! own lateness is taken off the time: if timers are 1 ms late on average, 16 ms. This allowance
+//! offsets packet loss only once it reaches 200 ms.
 //!
 //! Example: a link has a round trip of 0.5 ms and a deviation of 0.1 ms. Then 5 of 100 round trips
 //! are lost. A retransmission takes 200 ms, so that loss costs 10 ms on average: the quality falls

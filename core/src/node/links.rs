@@ -13,7 +13,7 @@
 //!   comes over the detour.
 //! * I2: at most one dial per address is under way.
 //! * I3: an outbox holds at most [`OUTBOX_MAX`] messages per node. A message that is older than
-//!   [`OUTBOX_AGE`], and than the timeout of a probe, is never sent.
+//!   both [`OUTBOX_AGE`] and the probe timeout is never sent.
 //! * I4: a handshake alone does not take the messages away from an established direct connection. A
 //!   member that is dialled can pipe the bytes to a third node, and drop them after the handshake.
 //!   So a dial of another address does not replace it, and the end that accepts a connection sends

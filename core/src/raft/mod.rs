@@ -127,7 +127,8 @@ settings! {
         commit_piggyback: Duration = ms(2); ms(0) => ms(50);
         /// Entries in one message.
         entries_per_append_max: usize = 512; 1 => 65_536;
-        /// Payload bytes in one message (one entry may exceed it alone).
+        /// Payload bytes in one message, at most a fifth of `transport.queue_bytes_max`.
+        /// One entry may exceed it alone.
         bytes_per_append_max: usize = 48 * 1024; 1024 => 1 << 20;
         /// The number of unacknowledged messages with entries or snapshot parts per follower. A
         /// long message counts as several, so that all of them fit into

@@ -227,7 +227,7 @@ pub(super) struct Compaction {
 ///
 /// In memory the log is kept back to the previous snapshot, so that a follower that lags a little
 /// catches up by entries. `KEPT_BYTES` limits that when a snapshot was long overdue. A snapshot for
-/// a backup keeps at least the bytes after which a snapshot is due.
+/// a backup keeps at least as much log as normally lies between two snapshots.
 impl Raft {
     /// After how many bytes of committed entries the next snapshot is due.
     pub(super) fn snapshot_threshold(&self) -> usize {

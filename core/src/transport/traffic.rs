@@ -513,7 +513,7 @@ impl<W> Traffic<W> {
             if let Some(backlog) = &mut self.backlogs[priority.index()]
                 && backlog.until.take_if(|at| *at <= now).is_some()
             {
-                // While the path empties the queue, the path is slow and perhaps not the reader.
+                // The queue shrinks, so the network may be the bottleneck: keep waiting.
                 let (config, queued) =
                     (self.session.config(), self.session.waiting_bytes(priority));
                 if queued > 0 && queued + config.queue_bytes_max / 64 <= backlog.queued {
