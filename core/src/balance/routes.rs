@@ -653,7 +653,7 @@ impl<H> Routes<H> {
         let nearest = group.first().map_or(&[][..], Schedule::indices);
         let distance = |index: usize| self.nodes[index].distance;
         match owner {
-            // Its first turns include other zones, for the requests that spill.
+            // This strategy also schedules other zones, for the requests that spill.
             Owner::Node((owner, _)) if self.strategy == Strategy::LocalityAware => {
                 let mut others = nearest.iter().map(|it| *it as usize);
                 others.any(|it| it != *owner && distance(it) <= distance(*owner))

@@ -141,7 +141,7 @@ impl PeerState {
     /// The session answers each stream with frames that it queues without asking for room. A peer
     /// that opens stream after stream and acknowledges none of these loses the session.
     fn charge_frames(&mut self, peer: &Peer) {
-        // They are in the first class. The others hold only this host's own messages.
+        // Credit frames are `Critical`. The other classes hold only this host's own messages.
         let (session, first) = (&self.traffic.session, Priority::Critical);
         let frames = session.queued(first) - session.acked(first);
         let frames = usize::try_from(frames).unwrap_or(usize::MAX);
