@@ -82,11 +82,6 @@ impl Runtime for SmolRuntime {
         (SmolReader { socket, reads: 0 }, writer)
     }
 
-    #[cfg(target_os = "linux")]
-    fn descriptor(stream: &Async<TcpStream>) -> Option<std::os::fd::BorrowedFd<'_>> {
-        Some(std::os::fd::AsFd::as_fd(stream))
-    }
-
     fn datagrams(&self, socket: UdpSocket) -> io::Result<Async<UdpSocket>> {
         Async::new(socket)
     }
@@ -187,5 +182,10 @@ impl Writer for SmolWriter {
 
     async fn shutdown(&mut self) -> io::Result<()> {
         self.0.get_ref().shutdown(Shutdown::Write)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn descriptor(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
+        Some(std::os::fd::AsFd::as_fd(&*self.0))
     }
 }

@@ -80,11 +80,6 @@ impl Runtime for TokioRuntime {
         (TokioReader(reader), TokioWriter(writer))
     }
 
-    #[cfg(target_os = "linux")]
-    fn descriptor(stream: &TcpStream) -> Option<std::os::fd::BorrowedFd<'_>> {
-        Some(std::os::fd::AsFd::as_fd(stream))
-    }
-
     fn datagrams(&self, socket: std::net::UdpSocket) -> io::Result<UdpSocket> {
         UdpSocket::from_std(socket)
     }
@@ -158,6 +153,11 @@ impl Writer for TokioWriter {
 
     async fn shutdown(&mut self) -> io::Result<()> {
         self.0.shutdown().await
+    }
+
+    #[cfg(target_os = "linux")]
+    fn descriptor(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
+        Some(std::os::fd::AsFd::as_fd(self.0.as_ref()))
     }
 }
 

@@ -202,13 +202,13 @@ async fn accept<S: Runtime, F: Future<Output = ()> + Send + 'static>(
         }
         let (token, ended) = async_channel::bounded::<!>(1);
         tokens.push_back(token);
+        let (reader, writer) = context.runtime.split(stream);
         // The system would otherwise keep an unread response for minutes after the close.
         #[cfg(target_os = "linux")]
-        if let Some(socket) = S::descriptor(&stream) {
+        if let Some(socket) = writer.descriptor() {
             let socket = socket2::SockRef::from(&socket);
             let _closed_already = socket.set_tcp_user_timeout(Some(REQUEST_TIMEOUT));
         }
-        let (reader, writer) = context.runtime.split(stream);
         let (served, runtime) = (serve(reader, writer), context.runtime.clone());
         context.tasks.spawn(async move {
             let ending = async {

@@ -14,6 +14,7 @@ pub(crate) mod directory;
 pub(crate) mod external;
 mod inbound;
 pub(crate) mod limiter;
+mod packet_counts;
 pub(crate) mod peer;
 mod read_buffer;
 pub(crate) mod reassembly;

@@ -2,13 +2,14 @@
 //!
 //! Each acknowledgement on a connection measures a round trip. The task samples one per
 //! second and connection, and passes the samples to the node in batches. So a busy link costs no
-//! more than any other, and an idle one nothing. The node probes idle links itself.
+//! more than any other. The node probes idle links itself. On Linux, a batch also has the packets
+//! that each connection has sent and lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::health::{Bandwidth, Measurement};
+use quorate_core::health::{Bandwidth, Measurement, Packets};
 use quorate_core::id::NodeId;
 use quorate_core::node::Command;
 use quorate_core::transport::PathMeasurement;
@@ -32,9 +33,12 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>) {
         for peer in context.directory.all() {
             // A relayed connection says nothing about the direct link.
             let connections = peer.connections();
-            let direct = connections.iter().filter(|it| it.relay().is_none());
-            let taken = direct.filter_map(|it| it.take_measurement());
-            taken.for_each(|path| add(&mut measured, peer.node(), path));
+            for direct in connections.iter().filter(|it| it.relay().is_none()) {
+                let (path, packets) = (direct.take_measurement(), direct.packets.take());
+                if path.is_some() || packets.sent > 0 {
+                    add(&mut measured, peer.node(), path, packets);
+                }
+            }
         }
         if nth % SAMPLES == 0 {
             context.inbox.shrink();
@@ -50,12 +54,21 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>) {
     }
 }
 
-fn add(measured: &mut BTreeMap<NodeId, Measurement>, node: NodeId, path: PathMeasurement) {
+fn add(
+    measured: &mut BTreeMap<NodeId, Measurement>,
+    node: NodeId,
+    path: Option<PathMeasurement>,
+    packets: Packets,
+) {
     let known = measured.entry(node).or_insert(Measurement {
         node,
-        round_trips: Vec::with_capacity(SAMPLES),
+        round_trips: Vec::new(),
         bandwidth: None,
+        packets: Packets::default(),
     });
+    known.packets.sent = known.packets.sent.saturating_add(packets.sent);
+    known.packets.lost = known.packets.lost.saturating_add(packets.lost);
+    let Some(path) = path else { return };
     known.round_trips.push(path.round_trip);
     let is_at_least = !path.is_saturated;
     let before = known.bandwidth;

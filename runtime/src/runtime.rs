@@ -76,13 +76,6 @@ pub trait Runtime: Clone + Default + Send + Sync + 'static {
     /// Splits a connection into its halves; dropping both closes it.
     fn split(&self, stream: Self::Stream) -> (Self::Reader, Self::Writer);
 
-    /// The descriptor of a connection, for options that only Linux has. Without one, a connection
-    /// takes longer to recover from heavy packet loss.
-    #[cfg(target_os = "linux")]
-    fn descriptor(_stream: &Self::Stream) -> Option<BorrowedFd<'_>> {
-        None
-    }
-
     /// Registers a UDP socket, which must be in non-blocking mode, with the runtime.
     ///
     /// # Errors
@@ -207,6 +200,13 @@ pub trait Writer: Send + 'static {
     /// future is dropped, the direction may still be open until both halves are dropped. On tokio
     /// and smol it completes at its first poll.
     fn shutdown(&mut self) -> impl Future<Output = io::Result<()>> + Send;
+
+    /// The descriptor of the socket, for options that only Linux has. Without one, a connection
+    /// takes longer to recover from heavy packet loss, and reports less of it.
+    #[cfg(target_os = "linux")]
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -1,5 +1,5 @@
-//! A runtime whose connections to chosen addresses fail or are slow. Two nodes that run on it have
-//! a broken or slow link between them, while their links to nodes on other runtimes work.
+//! A runtime whose connections to chosen addresses fail, are slow or lose packets. Two nodes that
+//! run on it have such a link between them, while their links to nodes on other runtimes work.
 //! A test can also advance its clock, and make `accept` fail.
 
 use std::any::TypeId;
@@ -18,9 +18,20 @@ use quorate_runtime::runtime::{Reader, Runtime, Work};
 /// The `S` of a `BrokenLink<S>`, and an address that it connects to.
 type Link = (TypeId, SocketAddr);
 
-/// The read delay of each link; `None` if connecting fails. All tests of a process share the map,
-/// but use different addresses.
-static LINKS: Mutex<BTreeMap<Link, Option<Duration>>> = Mutex::new(BTreeMap::new());
+/// What is wrong with a link.
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    /// Connecting fails.
+    Cut,
+    /// Reads are delayed.
+    Slow(Duration),
+    /// This percentage of the arriving packets is dropped.
+    #[cfg(target_os = "linux")]
+    Lossy(u32),
+}
+
+/// All tests of a process share the map, but use different addresses.
+static LINKS: Mutex<BTreeMap<Link, Fault>> = Mutex::new(BTreeMap::new());
 
 thread_local! {
     static SKIPPED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -45,28 +56,53 @@ pub struct BrokenLink<S>(S);
 impl<S: Runtime> BrokenLink<S> {
     /// Makes new connections from this runtime to `address` fail.
     pub fn cut(address: SocketAddr) -> LinkGuard {
-        Self::set(address, None)
+        Self::set(address, Fault::Cut)
     }
 
     /// Delays by `delay` all reads on new connections to `address`.
     pub fn slow(address: SocketAddr, delay: Duration) -> LinkGuard {
-        Self::set(address, Some(delay))
+        Self::set(address, Fault::Slow(delay))
     }
 
-    fn link(address: SocketAddr) -> Option<Option<Duration>> {
+    /// Has the system drop `percent` of the packets that arrive on new connections to `address`.
+    #[cfg(target_os = "linux")]
+    pub fn lossy(address: SocketAddr, percent: u32) -> LinkGuard {
+        Self::set(address, Fault::Lossy(percent))
+    }
+
+    fn link(address: SocketAddr) -> Option<Fault> {
         let links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
         links.get(&(TypeId::of::<S>(), address)).copied()
     }
 
-    fn set(address: SocketAddr, delay: Option<Duration>) -> LinkGuard {
+    fn set(address: SocketAddr, fault: Fault) -> LinkGuard {
         let link = (TypeId::of::<S>(), address);
         let mut links = LINKS.lock().unwrap_or_else(PoisonError::into_inner);
-        links.insert(link, delay);
+        links.insert(link, fault);
         LinkGuard(link)
     }
 }
 
-/// Restores a cut or slow link when it is dropped, because a later test may get the same port.
+/// Attaches a socket filter (classic BPF), which needs no privileges.
+#[cfg(target_os = "linux")]
+fn drop_packets(writer: &impl quorate_runtime::runtime::Writer, percent: u32) {
+    use socket2::{SockFilter, SockRef};
+
+    const LOAD: u16 = 0x20;
+    const JUMP_IF_AT_LEAST: u16 = 0x35;
+    const KEEP_BYTES: u16 = 0x06;
+    const RANDOM: u32 = 0xffff_f038;
+    let program = [
+        SockFilter::new(LOAD, 0, 0, RANDOM),
+        SockFilter::new(JUMP_IF_AT_LEAST, 1, 0, u32::MAX / 100 * percent),
+        SockFilter::new(KEEP_BYTES, 0, 0, 0),
+        SockFilter::new(KEEP_BYTES, 0, 0, u32::MAX),
+    ];
+    let socket = writer.descriptor().expect("it is a socket of the system");
+    (SockRef::from(&socket).attach_filter(&program)).expect("the filter is valid");
+}
+
+/// Restores a link when it is dropped, because a later test may get the same port.
 #[derive(Debug)]
 #[must_use]
 pub struct LinkGuard(Link);
@@ -110,18 +146,16 @@ impl<S: Runtime> Reader for DelayedReader<S> {
 impl<S: Runtime> Runtime for BrokenLink<S> {
     /// A listener, with the number of `accept` calls that still have to fail.
     type Listener = (S::Listener, AtomicU32);
-    type Stream = (S::Stream, Duration);
+    type Stream = (S::Stream, Option<Fault>);
     type Reader = DelayedReader<S>;
     type Writer = S::Writer;
     type Datagrams = S::Datagrams;
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Self::Stream> {
-        let delay = match Self::link(address) {
-            Some(None) => return Err(io::ErrorKind::HostUnreachable.into()),
-            Some(Some(delay)) => delay,
-            None => Duration::ZERO,
-        };
-        Ok((self.0.connect(address).await?, delay))
+        match Self::link(address) {
+            Some(Fault::Cut) => Err(io::ErrorKind::HostUnreachable.into()),
+            fault => Ok((self.0.connect(address).await?, fault)),
+        }
     }
 
     async fn listen(&self, address: SocketAddr) -> io::Result<Self::Listener> {
@@ -139,11 +173,18 @@ impl<S: Runtime> Runtime for BrokenLink<S> {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
         let (stream, address) = self.0.accept(listener).await?;
-        Ok(((stream, Duration::ZERO), address))
+        Ok(((stream, None), address))
     }
 
-    fn split(&self, (stream, delay): Self::Stream) -> (Self::Reader, S::Writer) {
+    fn split(&self, (stream, fault): Self::Stream) -> (Self::Reader, S::Writer) {
         let (reader, writer) = self.0.split(stream);
+        let mut delay = Duration::ZERO;
+        match fault {
+            Some(Fault::Slow(span)) => delay = span,
+            #[cfg(target_os = "linux")]
+            Some(Fault::Lossy(percent)) => drop_packets(&writer, percent),
+            Some(Fault::Cut) | None => {}
+        }
         let late = DelayedReader {
             runtime: self.0.clone(),
             reader,

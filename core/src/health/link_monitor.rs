@@ -21,6 +21,7 @@
 //! are lost. A retransmission takes 200 ms, so that loss costs 10 ms on average: the quality falls
 //! from 1000 to 10.9 ÷ 20.9 = 521. After three checks in a row the link is [`LinkState::Degraded`].
 //!
+//! Loss is measured twice, by late round trips and by retransmitted packets. The worse one counts.
 //! The late round trips of a single stall stay in the window for minutes. So loss counts only if
 //! the latest check with samples found new losses, or if three checks have found some.
 //!
@@ -35,6 +36,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::PublishedLink;
+use super::packets::{PacketWindow, Packets};
 use super::routes::PeerPath;
 use super::window::{Latency, Loss, RETRANSMISSION_US, Window};
 use crate::cluster::Cluster;
@@ -48,7 +50,7 @@ const BANDWIDTH_CHECKS: u8 = 12;
 const REFERENCE_BYTES: u64 = 16 * 1024;
 /// A delay too short to matter; it is added to both times.
 const SLACK_US: u64 = 10_000;
-/// Loss is computed over at least this many round trips, so that one loss among the first ten does
+/// Loss is computed over at least this many samples, so that one loss among the first ten does
 /// not read as 10 %.
 const LOSS_SAMPLES_MIN: u64 = 50;
 /// A node's own lateness, times this factor, is the delay that it adds to a message.
@@ -146,7 +148,8 @@ pub struct LinkHealth {
     pub delays: Delays,
     /// The last round trips.
     pub latency: Latency,
-    /// How many of them were lost.
+    /// How many of them were lost, or of the last minute's packets to the peer: the loss whose
+    /// lower bound is higher. Only Linux counts the packets.
     pub loss: Loss,
     /// Unknown while the hosts have exchanged nothing.
     pub bandwidth: Option<Bandwidth>,
@@ -165,11 +168,14 @@ pub struct Measurement {
     pub round_trips: Vec<Duration>,
     /// How fast bytes were acknowledged.
     pub bandwidth: Option<Bandwidth>,
+    /// The packets that were sent; none if the system does not count them.
+    pub packets: Packets,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Link {
     window: Window,
+    packets: PacketWindow,
     bandwidth: Option<Bandwidth>,
     /// Checks since the bandwidth was measured.
     bandwidth_age: u8,
@@ -347,9 +353,11 @@ impl LinkMonitor {
         for took in measurement.round_trips.iter().take(super::window::WINDOW) {
             self.on_sample(now, measurement.node, *took, MEASURED_FOR);
         }
-        if let Some(link) = self.links.get_mut(&measurement.node)
-            && measurement.bandwidth.is_some()
-        {
+        let Some(link) = self.links.get_mut(&measurement.node) else {
+            return;
+        };
+        link.packets.add(measurement.packets);
+        if measurement.bandwidth.is_some() {
             (link.bandwidth, link.bandwidth_age) = (measurement.bandwidth, 0);
         }
     }
@@ -444,8 +452,8 @@ impl Link {
         let transfer = busy.map_or(0, |bandwidth| {
             REFERENCE_BYTES * 1_000_000 / bandwidth.bytes_per_second.max(1)
         });
-        let (lost, samples) = self.window.ongoing_loss();
-        let permille = lost * 1000 / samples.max(1) * samples / samples.max(LOSS_SAMPLES_MIN);
+        let share = |(lost, samples): (u64, u64)| lost * 1000 / samples.max(LOSS_SAMPLES_MIN);
+        let permille = share(self.window.ongoing_loss()).max(share(self.packets.ongoing_loss()));
         let retransmission = u64::from(round_trip) + u64::from(RETRANSMISSION_US);
         Delays {
             latency: micros(u64::from(round_trip)),
@@ -471,7 +479,8 @@ impl Link {
     }
 
     fn health(&self, node: NodeId) -> LinkHealth {
-        let delays = self.delays();
+        let (delays, late) = (self.delays(), self.window.loss());
+        let retransmitted = self.packets.loss().filter(|it| it.low >= late.low);
         LinkHealth {
             node,
             state: match self.is_unreachable {
@@ -481,7 +490,7 @@ impl Link {
             quality: self.quality(&delays),
             delays,
             latency: self.window.latency(),
-            loss: self.window.loss(),
+            loss: retransmitted.unwrap_or(late),
             bandwidth: self.bandwidth,
             relay: self.relay,
             is_detour: self.relay.is_some() && self.is_connected,
@@ -681,6 +690,7 @@ mod tests {
         let well = [millis(1); 10];
         scenario.check(&well);
         let congested = Measurement {
+            packets: Packets::default(),
             node: PEER,
             round_trips: Vec::new(),
             bandwidth: Some(Bandwidth {
@@ -734,6 +744,47 @@ mod tests {
         assert_eq!(quality_if_late(millis(2)), (1000, LinkState::Good));
         let (quality, state) = quality_if_late(Duration::ZERO);
         assert!(quality < 700 && state != LinkState::Good, "{quality}");
+    }
+
+    /// Checks in which TCP repairs so many losses among 100 packets, with no late round trip.
+    fn with_repaired_losses(losses: impl IntoIterator<Item = u32>) -> Scenario {
+        let mut scenario = Scenario::new();
+        for lost in losses {
+            let measurement = Measurement {
+                node: PEER,
+                round_trips: Vec::new(),
+                bandwidth: None,
+                packets: Packets { sent: 100, lost },
+            };
+            scenario.monitor.on_measured(scenario.now, &measurement);
+            scenario.check(&[millis(1)]);
+        }
+        scenario
+    }
+
+    #[test]
+    fn retransmissions_degrade_a_link_although_no_round_trip_is_late() {
+        let lossy = with_repaired_losses([5; 3]);
+        assert_eq!(lossy.link().loss.permille, 50);
+        assert_eq!(lossy.states, [LinkState::Degraded]);
+        let recovered = with_repaired_losses([5; 3].into_iter().chain([0; 12]));
+        assert_eq!(recovered.states, [LinkState::Degraded, LinkState::Good]);
+    }
+
+    #[test]
+    fn retransmissions_of_one_stall_are_reported_and_degrade_no_link() {
+        let scenario = with_repaired_losses([0, 30, 20, 0, 0]);
+        assert_eq!(
+            (scenario.link().loss.permille, scenario.states),
+            (100, [].into())
+        );
+    }
+
+    #[test]
+    fn silence_of_a_peer_is_loss_although_its_system_acknowledges_all_packets() {
+        let mut scenario = with_repaired_losses([0]);
+        (0..5).for_each(|_| drop(scenario.check(&[])));
+        assert!(scenario.link().loss.permille > 500);
     }
 
     /// An idle tokio handles its timers about 1 ms late.

@@ -34,6 +34,7 @@
 
 pub mod graph;
 pub mod link_monitor;
+pub mod packets;
 pub mod routes;
 pub mod window;
 
@@ -50,6 +51,7 @@ use serde::{Deserialize, Serialize};
 pub use graph::{PartitionStatus, Unreachable};
 pub use link_monitor::{Bandwidth, Delays, LinkHealth, LinkState, Measurement};
 use link_monitor::{LinkMonitor, PROBES_BEYOND_MESH, PROBES_MAX};
+pub use packets::Packets;
 pub use window::{Latency, Loss};
 
 use self::routes::{DetourSelector, LinkTable, PeerPath};
@@ -163,7 +165,7 @@ pub enum Input {
         /// The time from the probe to its answer.
         took: Duration,
     },
-    /// Round trips and bandwidths that the transport has measured.
+    /// Round trips, bandwidths and packets that the transport has measured.
     Measured(Vec<Measurement>),
 }
 

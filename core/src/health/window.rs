@@ -29,7 +29,7 @@ const OUTLIER_US: u32 = 5_000;
 /// An outlier counts only if it follows another one within this many round trips.
 const OUTLIER_SPAN: u8 = 25;
 /// A single stall can span two check intervals, so losses in three count as recurring.
-const RECURRING: usize = 3;
+pub(super) const RECURRING: usize = 3;
 /// z² of a 95 % confidence interval, in ten thousandths; and z.
 const Z_SQUARED: u64 = 38_416;
 const Z: u64 = 19_600;
@@ -46,7 +46,7 @@ pub struct Latency {
     pub samples: u32,
 }
 
-/// The share of the round trips that was lost, in thousandths.
+/// The share of the packets or round trips that was lost, in thousandths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Loss {
@@ -227,7 +227,10 @@ pub(super) fn micros(span: Duration) -> u32 {
 
 /// Wilson's interval for `lost` of `count` (Wilson, JASA 22, 1927), in integers: z²n, square roots
 /// and quotients are scaled by ten thousand.
-fn wilson(lost: u64, count: u64) -> Loss {
+pub(super) fn wilson(lost: u64, count: u64) -> Loss {
+    // More samples would overflow, and narrow the interval by less than a thousandth or two.
+    let shift = (count >> 19).bit_width();
+    let (lost, count) = (lost >> shift, count >> shift);
     if count == 0 {
         return Loss {
             high: 1000,

@@ -35,7 +35,7 @@ const LINKS: [(&str, &str, OfLink); 5] = [
     ),
     (
         "quorate_health_link_loss_ratio",
-        "Which part of the last 100 round trips to a peer was lost.",
+        "Which part of the recent packets or round trips to a peer was lost.",
         |link| u64::from(link.loss.permille) * 1000,
     ),
     (

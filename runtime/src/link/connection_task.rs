@@ -69,11 +69,11 @@ pub(super) struct Socket<S: Runtime> {
 
 impl<S: Runtime> Socket<S> {
     pub(super) fn new(context: &NodeContext<S>, stream: S::Stream) -> Socket<S> {
+        let (reader, writer) = context.runtime.split(stream);
         #[cfg(target_os = "linux")]
-        if let Some(socket) = S::descriptor(&stream) {
+        if let Some(socket) = writer.descriptor() {
             set_loss_recovery(&socket2::SockRef::from(&socket), &context.transport);
         }
-        let (reader, writer) = context.runtime.split(stream);
         Socket {
             reader,
             writer,
@@ -399,6 +399,7 @@ async fn write_until_closed<W: Writer>(connection: &Connection, mut writer: W) -
         if !out.is_empty() {
             writer.write_all(out.bytes()).await?;
             out.clear();
+            connection.link.packets.after_write(&writer);
         }
         match (next, writable.take()) {
             (Next::Wait, Some(listener)) => listener.await,

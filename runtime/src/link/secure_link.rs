@@ -10,6 +10,7 @@ use quorate_core::id::LinkId;
 use quorate_core::time::Time;
 use quorate_core::transport::{Link, PathMeasurement, Stats};
 
+use super::packet_counts::PacketCounts;
 use crate::tls::{Session, WriteBuffer};
 
 /// The encrypted link of a connection.
@@ -17,6 +18,7 @@ pub(crate) struct SecureLink {
     id: LinkId,
     relay: Option<Relay>,
     state: Mutex<State>,
+    pub(crate) packets: PacketCounts,
     /// The stage is `Open`, readable without the lock.
     pub(super) is_open: AtomicBool,
     /// Notified when the connection begins to close, or is cut.
@@ -68,6 +70,7 @@ impl SecureLink {
             id,
             relay,
             state: Mutex::new(state),
+            packets: PacketCounts::default(),
             is_open: AtomicBool::new(true),
             ending: Event::new(),
             changed: Event::new(),

@@ -88,6 +88,34 @@ async fn latency_bandwidth_loss_and_quality_are_measured<S: Runtime>() {
     one.shutdown().await;
 }
 
+/// No 100 round trips give so narrow an interval around so much loss.
+#[cfg(target_os = "linux")]
+async fn loss_is_measured_from_the_retransmissions_of_the_system<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let one = start(test_cluster.node::<BrokenLink<S>>(1, 2)).await;
+    let two = start(test_cluster.node::<S>(2, 2)).await;
+    let address = two.local_addr().expect("it listens");
+    let _lossy = BrokenLink::<S>::lossy(address, 10);
+    one.join_cluster(vec![address]).await.expect("it joins");
+    let receiving = one.messages();
+    let traffic = async {
+        loop {
+            let _may_be_full = two.try_send_message(NodeId(1), b"m", MessagePriority::Normal);
+            while receiving.try_next().is_some() {}
+            S::default().sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let is_exact = |it: &LinkHealth| it.loss.low >= 50 && it.loss.high - it.loss.low < 80;
+    let lossy = futures_lite::future::or(link(&two, 1, is_exact), traffic).await;
+    assert!(lossy.loss.permille < 200, "{lossy:?}");
+    one.shutdown().await;
+    two.shutdown().await;
+}
+
+#[cfg(target_os = "linux")]
+on_both_runtimes!(loss_is_measured_from_the_retransmissions_of_the_system,);
+
 /// n1 and n3 cannot connect with each other; n2 forwards for them.
 async fn node_without_a_link_to_the_leader_is_served_through_another<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");

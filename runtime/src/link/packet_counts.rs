@@ -1,0 +1,95 @@
+//! The packets that Linux has sent and lost on a connection.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use quorate_core::health::Packets;
+
+use crate::runtime::Writer;
+
+/// Passes the counters of a socket from its writer, which owns it, to the task that measures.
+#[derive(Debug, Default)]
+pub(crate) struct PacketCounts {
+    /// The writer reads the counters after its next write.
+    is_wanted: AtomicBool,
+    totals: Mutex<Totals>,
+}
+
+/// Counts since the connection began. They wrap.
+#[derive(Debug, Default)]
+struct Totals {
+    read: Packets,
+    taken: Packets,
+}
+
+impl PacketCounts {
+    #[inline]
+    pub(super) fn after_write(&self, writer: &impl Writer) {
+        if self.is_wanted.load(Relaxed) {
+            self.is_wanted.store(false, Relaxed);
+            if let Some(packets) = read(writer) {
+                self.lock().read = packets;
+            }
+        }
+    }
+
+    /// Returns the packets that were counted since the last call, and asks for the next count.
+    pub(crate) fn take(&self) -> Packets {
+        self.is_wanted.store(true, Relaxed);
+        let Totals { read, taken } = &mut *self.lock();
+        let sent = read.sent.wrapping_sub(taken.sent);
+        // The total falls when a retransmission turns out to have been needless.
+        let lost = u32::try_from(read.lost.wrapping_sub(taken.lost).cast_signed()).unwrap_or(0);
+        (taken.sent, taken.lost) = (read.sent, taken.lost.wrapping_add(lost));
+        Packets { sent, lost }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Totals> {
+        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Linux before 4.6 leaves all counters at zero.
+#[cfg(all(target_os = "linux", any(target_env = "gnu", target_env = "musl")))]
+#[expect(unsafe_code, reason = "docs/decisions/030")]
+fn read(writer: &impl Writer) -> Option<Packets> {
+    use std::os::fd::AsRawFd;
+
+    let socket = writer.descriptor()?.as_raw_fd();
+    let mut len = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
+    // SAFETY: the struct has only integers, so zeros are valid. The kernel writes at most `len`
+    // bytes to it, and keeps no pointer. The borrow of the writer keeps the socket open.
+    let (status, info) = unsafe {
+        let mut info: libc::tcp_info = std::mem::zeroed();
+        let to = (&raw mut info).cast();
+        let status = libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, to, &raw mut len);
+        (status, info)
+    };
+    (status == 0).then_some(Packets {
+        sent: info.tcpi_data_segs_out,
+        // The peer reports a duplicate if only its acknowledgement was lost or late.
+        lost: info.tcpi_total_retrans.wrapping_sub(info.tcpi_dsack_dups),
+    })
+}
+
+#[cfg(not(all(target_os = "linux", any(target_env = "gnu", target_env = "musl"))))]
+fn read(_writer: &impl Writer) -> Option<Packets> {
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_may_wrap_and_a_needless_retransmission_offsets_the_next_loss() {
+        let counts = PacketCounts::default();
+        let take = |(sent, lost)| {
+            counts.lock().read = Packets { sent, lost };
+            let Packets { sent, lost } = counts.take();
+            (sent, lost)
+        };
+        let taken = [(u32::MAX, 2), (9, 1), (19, 3), (19, 3)].map(take);
+        assert_eq!(taken, [(u32::MAX, 2), (10, 0), (10, 1), (0, 0)]);
+    }
+}
