@@ -50,6 +50,10 @@ impl CopyQueues {
         })
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Whether a copy has left its queue, and is not removed yet.
     pub(super) fn is_in_flight(&self, session: SessionId) -> bool {
         self.0.values().any(|it| it.in_flight.contains(&session))

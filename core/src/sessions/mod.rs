@@ -724,10 +724,18 @@ impl Sessions {
         let lags = may_lag && answer == Answer::Saved;
         let waits = !lags && !is_refused;
         if waits && let Some(copying) = self.copies.get_mut(&session) {
-            // A repeated request gets one answer, the latest.
-            copying.waiting.retain(|(_, other, _)| *other != asker);
-            copying.waiting.push((copying.stamp, asker, answer));
+            // A repeated request gets one answer, the latest. An equal one keeps its place, or
+            // retransmissions would postpone it for ever.
+            let is_outdated = |(_, other, old): &(_, _, _)| *other == asker && *old != answer;
+            copying.waiting.retain(|it| !is_outdated(it));
+            if copying.waiting.iter().all(|(_, other, _)| *other != asker) {
+                copying.waiting.push((copying.stamp, asker, answer));
+            }
             self.settle_copy(cx, session);
+            if self.copy_again.moment(&session).is_none() {
+                // The copy is queued behind those of all other sessions for a new backup.
+                self.send_copy(cx, session);
+            }
         } else {
             cx.send_answer(asker, answer);
         }
@@ -1090,7 +1098,7 @@ impl Sessions {
             let all = self.stored(number);
             stamps.extend(all.map(|(session, stored)| (*session, stored.stamp)));
         }
-        if self.copies.is_empty() {
+        if self.queues.is_empty() {
             (self.copying_since, self.copied) = (now, 0);
         }
         for (session, stamp) in stamps {

@@ -885,6 +885,55 @@ fn busy_cluster(quiet: usize) -> Cluster {
 }
 
 #[test]
+fn repeated_save_at_a_new_owner_does_not_wait_for_the_copies_of_other_sessions() {
+    let mut cluster = busy_cluster(COPIES_MAX + 10);
+    let last = SessionId(1 << 100);
+    let ask = |ticket, request| ask_input(ticket, last, holder(3, 1), request);
+    for (ticket, request) in [(9000, Request::Open), (9001, save(1, "5"))] {
+        cluster.step(3, ask(ticket, request));
+        cluster.run();
+    }
+    cluster.cut.insert(1);
+    cluster.place(2, Some(4));
+    // The new backup has not confirmed the first copies yet.
+    cluster.messages.clear();
+    cluster.step(3, ask(9002, save(1, "5")));
+    cluster.run();
+    assert_eq!(cluster.answers.get(&9002), Some(&Answer::Saved));
+}
+
+#[test]
+fn end_is_answered_although_it_is_retransmitted_before_each_confirmation() {
+    let mut cluster = Cluster::new();
+    cluster.held(3, holder(3, 1), Request::Open);
+    cluster.cut.insert(2);
+    cluster.step(3, ask_input(9000, SESSION, holder(3, 1), Request::End));
+    let (from, _, message) = cluster.messages.pop_front().unwrap();
+    cluster.step(1, Input::Received { from, message });
+    let first_copy = cluster.messages.pop_front().unwrap();
+    cluster.tick(2500);
+    cluster.cut.clear();
+    cluster.messages.push_back(first_copy);
+    cluster.run();
+    assert_eq!(cluster.answers.get(&9000), Some(&Answer::Ended));
+}
+
+#[test]
+fn pace_of_copies_counts_from_the_new_backup_on_although_a_change_is_unconfirmed() {
+    let mut cluster = busy_cluster(1000);
+    cluster.messages.clear();
+    cluster.now = cluster.now + Duration::from_mins(30);
+    cluster.place(1, Some(4));
+    cluster.now = cluster.now + Duration::from_millis(100);
+    for _ in 0..2 * COPIES_MAX {
+        let (from, to, message) = cluster.messages.pop_front().unwrap();
+        cluster.step(to.0, Input::Received { from, message });
+    }
+    let left = cluster.nodes[&1].status(cluster.now).copied_in.unwrap();
+    assert!(left < Duration::from_secs(1), "{left:?}");
+}
+
+#[test]
 fn sessions_that_expire_together_end_at_the_pace_of_their_backup() {
     let mut cluster = busy_cluster(3000);
     cluster.run();
