@@ -466,6 +466,9 @@ impl Control {
             .chain(timed_out.map(|(_, envelope)| envelope))
             .any(|it| is_redundant(&command, &it.command));
         if self.leader == Some(self.me) && !is_repeated {
+            if matches!(command, Command::ChangeVoters(_)) {
+                self.withdraw_voter_changes(out);
+            }
             self.stats.commands_proposed += 1;
             if let Some(request) = self.client_ids.take(self.state.applied()) {
                 self.propose(now, None, Envelope::shared(request, command), out);
@@ -586,8 +589,8 @@ impl Control {
         self.pending.get(key).is_some_and(|it| it.is_appended) || self.forwarded.contains_key(&key)
     }
 
-    /// Gives up the leader's own changes of the voters that Raft has deferred: no vote moves in a
-    /// pause. Placement proposes them again after it.
+    /// Gives up the leader's own changes of the voters that Raft has deferred, when a pause begins
+    /// or another change replaces them. Placement proposes them again if they are still due.
     fn withdraw_voter_changes(&mut self, out: &mut Vec<Output>) {
         let is_deferred = |it: &Proposal| {
             let is_change = matches!(it.envelope.command, Command::ChangeVoters(_));
@@ -1723,6 +1726,23 @@ mod tests {
             },
         );
         assert_eq!(step(&mut control, 101, Input::Tick), []);
+    }
+
+    /// Both changes together could add one voter too many.
+    #[test]
+    fn deferred_change_of_the_voters_is_not_retried_after_another_one() {
+        let mut control = control();
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        let add = |node| Command::ChangeVoters(VoterChange::add(NodeId(node)));
+        for node in [7, 8] {
+            let out = step(&mut control, 1, Input::InternalProposal(add(node)));
+            let [.., Output::Append { envelope, .. }] = &out[..] else {
+                panic!("{out:?}");
+            };
+            step(&mut control, 1, Input::NotAppended(envelope.clone()));
+        }
+        let out = step(&mut control, 101, Input::Tick);
+        assert_matches!(&out[..], [Output::Append { envelope, .. }] if envelope.command == add(8));
     }
 
     #[test]
