@@ -15,8 +15,8 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// The last bucket begins at 4 s.
-    pub const BUCKETS: usize = 24;
+    /// The last bucket begins at 34 s.
+    pub const BUCKETS: usize = 27;
 
     /// Counts a duration `times` times.
     pub fn add(&mut self, duration: Duration, times: u64) {
@@ -72,7 +72,7 @@ mod tests {
         assert_eq!(histogram.count(), 100);
         assert_eq!(histogram.below(500), Duration::from_micros(1));
         assert_eq!(histogram.below(990), Duration::from_micros(2048));
-        assert_eq!(histogram.below(1000), Duration::from_micros(1 << 23));
+        assert_eq!(histogram.below(1000), Duration::from_micros(1 << 26));
         assert_eq!(histogram.plus(&histogram).count(), 200);
     }
 }

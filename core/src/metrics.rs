@@ -7,7 +7,7 @@ metrics! {
     /// All metrics of a node at one moment.
     #[derive(Copy, Hash)]
     pub struct Metrics {
-        /// Messages of other nodes that broke a rule.
+        /// Messages of other nodes that broke a rule. A few that overtake a join count, too.
         peer_faults: Counter in Topology,
         /// Other live members, suspects among them.
         members_live: Gauge in Topology,

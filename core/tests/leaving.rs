@@ -384,3 +384,14 @@ fn leave_during_a_partition_becomes_known_after_it() {
     cluster.cut_off([]);
     cluster.run_until(60_000, "it counts as left", |c| all_see(c, State::Left));
 }
+
+/// It learns of no deaths, and would raise the alert for a partition.
+#[test]
+fn node_that_has_left_counts_no_member_as_unreachable() {
+    let mut cluster = formed_cluster(3, 5, 1);
+    let ticket = cluster.command(5, Command::Leave);
+    cluster.run_until(10_000, "n5 has left", |c| c.answers.contains_key(&ticket));
+    cluster.kill(4);
+    cluster.run_for(10_000);
+    assert_eq!(cluster.node(5).view().metrics().members_unreachable, 0);
+}

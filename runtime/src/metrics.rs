@@ -22,7 +22,7 @@ metrics! {
         messages_sent: Counter in Communication,
         /// Messages, requests, replies and pieces of streams received.
         messages_received: Counter in Communication,
-        /// Bytes sent, before encryption.
+        /// Bytes sent, before encryption, and without those forwarded as a relay.
         bytes_sent: Counter in Communication,
         /// Bytes received, after decryption.
         bytes_received: Counter in Communication,
@@ -46,7 +46,8 @@ metrics! {
         health_checks: Counter in Health,
         /// Health checks that found a problem.
         failed_checks: Counter in Health,
-        /// Times the event loop was late enough to cause an election, had this node been leader.
+        /// Times a timer was so late that it would cost a leader its term. Other nodes have fewer
+        /// timers, and miss short stalls.
         event_loop_stalls: Counter in Health,
         /// Replicated states that keep this node from being ready: halted, missing or hung.
         states_failed: Gauge in Health,
@@ -63,7 +64,7 @@ metrics! {
         /// Transactions whose outcome this node had to get from the log, because their coordinator
         /// was silent.
         transactions_recovered: Counter in Failover,
-        /// How long the oldest transaction that this host has prepared has waited for its outcome.
+        /// How long the oldest transaction that this host has prepared has been unfinished.
         oldest_in_doubt_seconds: Gauge in Failover,
     }
     parts {

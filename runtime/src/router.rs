@@ -202,7 +202,7 @@ metrics! {
     /// Counters of this node's routing decisions.
     #[derive(Copy)]
     pub struct RoutingMetrics {
-        /// Requests for which a node was chosen.
+        /// Requests for which a node was chosen; each attempt of a request counts.
         queries_routed: Counter in Balance,
         /// Requests that no node could serve at once.
         routing_failures: Counter in Balance,

@@ -40,6 +40,7 @@ use super::packets::{PacketWindow, Packets};
 use super::routes::PeerPath;
 use super::window::{Latency, Loss, RETRANSMISSION_US, Window};
 use crate::cluster::Cluster;
+use crate::histogram::Histogram;
 use crate::id::NodeId;
 use crate::id_map::IdMap;
 use crate::time::Time;
@@ -201,6 +202,8 @@ struct Link {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LinkMonitor {
     links: IdMap<NodeId, Link>,
+    /// The round trips that have counted for any link.
+    pub(super) round_trips: Histogram,
     checked_at: Time,
     /// When the present [`BEST_SPAN`] ends.
     span_ends: Time,
@@ -345,6 +348,7 @@ impl LinkMonitor {
             // Timers are always a little late. Dropping fast samples would inflate the loss.
             if !(has_waited || was_paused && link.window.is_outlier(took)) {
                 link.window.add(took);
+                self.round_trips.add(took, 1);
             }
         }
     }

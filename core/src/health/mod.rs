@@ -376,15 +376,9 @@ impl Health {
             Input::DialFailed(address) => self.on_dial_failed(cx, address),
             Input::Published { owner, list } => self.on_list(owner, list.as_deref()),
             Input::LinksPublished { owner, links } => self.on_links(cx, owner, links.as_deref()),
-            Input::RoundTrip { node, took } => {
-                self.stats.round_trips.add(took, 1);
-                self.monitor.on_round_trip(now, node, took);
-            }
+            Input::RoundTrip { node, took } => self.monitor.on_round_trip(now, node, took),
             Input::Measured(measurements) => {
                 for measurement in measurements.iter().take(MEASUREMENTS_MAX) {
-                    for took in &measurement.round_trips {
-                        self.stats.round_trips.add(*took, 1);
-                    }
                     self.monitor.on_measured(now, measurement);
                 }
             }
@@ -481,7 +475,10 @@ impl Health {
     /// Counters so far.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        self.stats
+        Stats {
+            round_trips: self.monitor.round_trips,
+            ..self.stats
+        }
     }
 
     // ---- Members and connections ----

@@ -431,6 +431,16 @@ fn cluster_that_has_shrunk_to_a_mesh_probes_all_links_again() {
 }
 
 #[test]
+fn round_trip_that_waited_for_its_connection_is_not_in_the_histogram() {
+    let mut scenario = Scenario::of(2);
+    for took in [3000, 1].map(Duration::from_millis) {
+        let node = NodeId(2);
+        scenario.input(Input::RoundTrip { node, took });
+    }
+    assert_eq!(scenario.health.stats().round_trips.sum_us, 1000);
+}
+
+#[test]
 fn link_with_a_dead_member_is_bad_at_once() {
     let mut scenario = Scenario::of(5);
     let (node, took) = (NodeId(2), Duration::from_millis(1));

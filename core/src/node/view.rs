@@ -72,7 +72,11 @@ impl<'a> View<'a> {
             control: node.control.stats(),
             placement: node.placement.stats(),
             members_live: node.membership.live_others() as u64,
-            members_unreachable: node.health.unreachable().len() as u64,
+            members_unreachable: match node.membership.has_left() {
+                // It learns of no deaths, so its list says nothing about the network.
+                true => 0,
+                false => node.health.unreachable().len() as u64,
+            },
             peer_faults: node.faults.count(),
             voters: node.raft.voters().iter().count() as u64,
             voters_unknown: node.raft.voters().iter().filter(is_unknown).count() as u64,

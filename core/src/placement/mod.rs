@@ -175,7 +175,7 @@ metrics! {
     /// Counters since the node started.
     #[derive(Copy, Hash)]
     pub struct Stats {
-        /// Times that leadership went to another node, as this node saw it.
+        /// Times that another leader took over the leader's roles, as this node saw it.
         failover_events: Counter in Failover,
         /// Rolling restarts that finished successfully.
         rolling_restarts: Counter in Failover,

@@ -957,9 +957,10 @@ impl Session {
         let (sent, retransmitted) = self.send_queues[class].send(sample)?;
         self.sent_bytes = self.sent_bytes.saturating_add(sent.bytes.len());
         let stats = self.stats.get_or_insert_default();
-        stats.frames_sent += sent.frames - retransmitted;
+        let new_frames = sent.frames - retransmitted;
+        stats.frames_sent += new_frames;
         stats.retries += retransmitted;
-        stats.queue_delay[class].add(now.since(sent.queued_at), sent.frames);
+        stats.queue_delay[class].add(now.since(sent.queued_at), new_frames);
         Some(&sent.bytes)
     }
 

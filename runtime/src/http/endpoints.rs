@@ -105,7 +105,9 @@ impl<S: Runtime> Endpoints<S> {
             "/metrics" => match fresh(now, view) {
                 Ok(view) => {
                     let metrics = Metrics::of(&self.context);
-                    let links = exposition::exported_links(&view.links, &view.status.voters);
+                    // A node that has left probes no link, and must not blame one.
+                    let links = if view.has_left { &[][..] } else { &view.links };
+                    let links = exposition::exported_links(links, &view.status.voters);
                     let roles = exposition::exported_roles(view);
                     let text = exposition::render(&metrics, &view.members, &links, &roles);
                     Response::text("text/plain; version=0.0.4; charset=utf-8", text)

@@ -113,14 +113,14 @@ impl Exposition {
     }
 
     /// Writes a histogram of durations, in seconds. Every second bucket is enough to tell 1 ms from
-    /// 4 ms.
+    /// 4 ms. From 65 ms on, where failovers lie, it writes every one.
     fn histogram(&mut self, name: &str, labels: &str, histogram: &Histogram) {
         let bucket = format!("{name}_bucket");
         let comma = if labels.is_empty() { "" } else { "," };
         let mut below = 0;
         for (nth, count) in histogram.buckets.iter().enumerate() {
             below += count;
-            if nth % 2 == 0 && nth + 1 < Histogram::BUCKETS {
+            if (nth % 2 == 0 || nth > 16) && nth + 1 < Histogram::BUCKETS {
                 let bound = Seconds(1 << nth);
                 self.sample(&bucket, &format!("{labels}{comma}le=\"{bound}\""), below);
             }
@@ -313,6 +313,20 @@ mod tests {
             "_count{priority=\"low\"} 0",
         ] {
             assert!(text.contains(&format!("{critical}{sample}\n")), "{sample}");
+        }
+    }
+
+    #[test]
+    fn failover_gaps_of_seconds_are_told_apart() {
+        let mut metrics = Metrics::default();
+        for millis in [1200, 3000, 11_000] {
+            (metrics.node.placement.failover_gaps).add(Duration::from_millis(millis), 1);
+        }
+        let text = render(&metrics, &[], &[], &[]);
+        for (bound, count) in [("2.097152", 1), ("4.194304", 2), ("16.777216", 3)] {
+            let sample =
+                format!("gap_seconds_bucket{{cause=\"failure\",le=\"{bound}\"}} {count}\n");
+            assert!(text.contains(&sample), "{sample}");
         }
     }
 

@@ -32,7 +32,9 @@ fn message_continues_after_its_connection_breaks() {
     assert_eq!(at_a, expected);
     let message = Event::Message(Priority::Normal, 3, body);
     assert_eq!(at_b, [Event::Established(1), Event::Resumed, message]);
-    assert_eq!(a.session.stats().retries, 1);
+    let stats = a.session.stats();
+    let waits = stats.queue_delay[Priority::Normal.index()].count();
+    assert_eq!((stats.retries, waits), (1, 3), "a frame waits only once");
 }
 
 #[test]
