@@ -7,7 +7,8 @@ metrics! {
     /// All metrics of a node at one moment.
     #[derive(Copy, Hash)]
     pub struct Metrics {
-        /// Messages of other nodes that broke a rule. A few that overtake a join count, too.
+        /// Messages of other nodes that broke a rule.
+        /// Those that arrive before their sender's join is known also count.
         peer_faults: Counter in Topology,
         /// Other live members, suspects among them.
         members_live: Gauge in Topology,

@@ -46,7 +46,7 @@ metrics! {
         health_checks: Counter in Health,
         /// Health checks that found a problem.
         failed_checks: Counter in Health,
-        /// Times a timer was so late that it would cost a leader its term. Other nodes have fewer
+        /// Times a timer was so late that it would cost a leader its term. Followers have fewer
         /// timers, and miss short stalls.
         event_loop_stalls: Counter in Health,
         /// Replicated states that keep this node from being ready: halted, missing or hung.

@@ -149,8 +149,8 @@ pub struct LinkHealth {
     pub delays: Delays,
     /// The last round trips.
     pub latency: Latency,
-    /// How many of them were lost, or of the last minute's packets to the peer: the loss whose
-    /// lower bound is higher. Only Linux counts the packets.
+    /// The loss of those round trips or, on Linux, of the last minute's packets to the peer,
+    /// whichever has the higher lower bound.
     pub loss: Loss,
     /// Unknown while the hosts have exchanged nothing.
     pub bandwidth: Option<Bandwidth>,
@@ -360,7 +360,8 @@ impl LinkMonitor {
         let Some(link) = self.links.get_mut(&measurement.node) else {
             return;
         };
-        link.packets.add(measurement.packets);
+        let is_saturated = measurement.bandwidth.is_some_and(|it| !it.is_at_least);
+        link.packets.add(now, measurement.packets, is_saturated);
         if measurement.bandwidth.is_some() {
             (link.bandwidth, link.bandwidth_age) = (measurement.bandwidth, 0);
         }
@@ -391,6 +392,7 @@ impl LinkMonitor {
                 bandwidth.is_at_least |= link.bandwidth_age > BANDWIDTH_CHECKS;
             }
             link.window.end_interval();
+            link.packets.expire(now);
             link.own_us = self.lateness_us * LATENESS;
             if link.check() {
                 findings.changed.push(link.health(node));
@@ -750,14 +752,15 @@ mod tests {
         assert!(quality < 700 && state != LinkState::Good, "{quality}");
     }
 
-    /// Checks in which TCP repairs so many losses among 100 packets, with no late round trip.
-    fn with_repaired_losses(losses: impl IntoIterator<Item = u32>) -> Scenario {
+    /// Checks in which TCP repairs the given number of losses among 100 packets, with no late round
+    /// trip.
+    fn with_repaired_losses(losses: &[u32], bandwidth: Option<Bandwidth>) -> Scenario {
         let mut scenario = Scenario::new();
-        for lost in losses {
+        for &lost in losses {
             let measurement = Measurement {
                 node: PEER,
                 round_trips: Vec::new(),
-                bandwidth: None,
+                bandwidth,
                 packets: Packets { sent: 100, lost },
             };
             scenario.monitor.on_measured(scenario.now, &measurement);
@@ -767,26 +770,33 @@ mod tests {
     }
 
     #[test]
-    fn retransmissions_degrade_a_link_although_no_round_trip_is_late() {
-        let lossy = with_repaired_losses([5; 3]);
-        assert_eq!(lossy.link().loss.permille, 50);
-        assert_eq!(lossy.states, [LinkState::Degraded]);
-        let recovered = with_repaired_losses([5; 3].into_iter().chain([0; 12]));
-        assert_eq!(recovered.states, [LinkState::Degraded, LinkState::Good]);
+    fn retransmissions_degrade_a_link_until_their_reports_expire() {
+        let mut scenario = with_repaired_losses(&[5; 5], None);
+        assert_eq!(scenario.link().loss.permille, 50);
+        assert_eq!(scenario.states, [LinkState::Degraded]);
+        scenario.monitor.on_down(PEER);
+        (0..15).for_each(|_| drop(scenario.check(&[])));
+        assert_eq!(scenario.states, [LinkState::Degraded, LinkState::Good]);
     }
 
     #[test]
-    fn retransmissions_of_one_stall_are_reported_and_degrade_no_link() {
-        let scenario = with_repaired_losses([0, 30, 20, 0, 0]);
-        assert_eq!(
-            (scenario.link().loss.permille, scenario.states),
-            (100, [].into())
-        );
+    fn retransmissions_of_one_stall_or_of_a_saturated_link_are_only_reported() {
+        let saturated = Bandwidth {
+            bytes_per_second: 1 << 30,
+            is_at_least: false,
+        };
+        for (losses, bandwidth) in [([0, 0, 0, 30, 20], None), ([10; 5], Some(saturated))] {
+            let link = with_repaired_losses(&losses, bandwidth).link();
+            assert_eq!(
+                (link.loss.permille, link.delays.loss),
+                (100, Duration::ZERO)
+            );
+        }
     }
 
     #[test]
     fn silence_of_a_peer_is_loss_although_its_system_acknowledges_all_packets() {
-        let mut scenario = with_repaired_losses([0]);
+        let mut scenario = with_repaired_losses(&[0], None);
         (0..5).for_each(|_| drop(scenario.check(&[])));
         assert!(scenario.link().loss.permille > 500);
     }

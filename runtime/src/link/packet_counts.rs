@@ -12,11 +12,11 @@ use crate::runtime::Writer;
 pub(crate) struct PacketCounts {
     /// The writer reads the counters after its next write.
     is_wanted: AtomicBool,
-    totals: Mutex<Totals>,
+    totals: Mutex<Option<Totals>>,
 }
 
 /// Counts since the connection began. They wrap.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Totals {
     read: Packets,
     taken: Packets,
@@ -28,15 +28,22 @@ impl PacketCounts {
         if self.is_wanted.load(Relaxed) {
             self.is_wanted.store(false, Relaxed);
             if let Some(packets) = read(writer) {
-                self.lock().read = packets;
+                self.on_read(packets);
             }
         }
+    }
+
+    /// The first count is only the baseline: it includes the retransmissions of TCP's handshake.
+    fn on_read(&self, read: Packets) {
+        self.lock().get_or_insert(Totals { read, taken: read }).read = read;
     }
 
     /// Returns the packets that were counted since the last call, and asks for the next count.
     pub(crate) fn take(&self) -> Packets {
         self.is_wanted.store(true, Relaxed);
-        let Totals { read, taken } = &mut *self.lock();
+        let Some(Totals { read, taken }) = &mut *self.lock() else {
+            return Packets::default();
+        };
         let sent = read.sent.wrapping_sub(taken.sent);
         // The total falls when a retransmission turns out to have been needless.
         let lost = u32::try_from(read.lost.wrapping_sub(taken.lost).cast_signed()).unwrap_or(0);
@@ -44,12 +51,12 @@ impl PacketCounts {
         Packets { sent, lost }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Totals> {
+    fn lock(&self) -> MutexGuard<'_, Option<Totals>> {
         self.totals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Linux before 4.6 leaves all counters at zero.
+/// `None` before Linux 4.19, which does not count duplicates.
 #[cfg(all(target_os = "linux", any(target_env = "gnu", target_env = "musl")))]
 #[expect(unsafe_code, reason = "docs/decisions/030")]
 fn read(writer: &impl Writer) -> Option<Packets> {
@@ -65,7 +72,8 @@ fn read(writer: &impl Writer) -> Option<Packets> {
         let status = libc::getsockopt(socket, libc::IPPROTO_TCP, libc::TCP_INFO, to, &raw mut len);
         (status, info)
     };
-    (status == 0).then_some(Packets {
+    let is_complete = len as usize > std::mem::offset_of!(libc::tcp_info, tcpi_dsack_dups);
+    (status == 0 && is_complete).then_some(Packets {
         sent: info.tcpi_data_segs_out,
         // The peer reports a duplicate if only its acknowledgement was lost or late.
         lost: info.tcpi_total_retrans.wrapping_sub(info.tcpi_dsack_dups),
@@ -85,11 +93,11 @@ mod tests {
     fn counters_may_wrap_and_a_needless_retransmission_offsets_the_next_loss() {
         let counts = PacketCounts::default();
         let take = |(sent, lost)| {
-            counts.lock().read = Packets { sent, lost };
+            counts.on_read(Packets { sent, lost });
             let Packets { sent, lost } = counts.take();
             (sent, lost)
         };
-        let taken = [(u32::MAX, 2), (9, 1), (19, 3), (19, 3)].map(take);
-        assert_eq!(taken, [(u32::MAX, 2), (10, 0), (10, 1), (0, 0)]);
+        let taken = [(5, 3), (u32::MAX, 5), (9, 4), (19, 6)].map(take);
+        assert_eq!(taken, [(0, 0), (u32::MAX - 5, 2), (10, 0), (10, 1)]);
     }
 }

@@ -88,13 +88,15 @@ async fn latency_bandwidth_loss_and_quality_are_measured<S: Runtime>() {
     one.shutdown().await;
 }
 
-/// No 100 round trips give so narrow an interval around so much loss.
+/// The interval is narrower than 100 round trips allow, so it comes from the packet counts.
 #[cfg(target_os = "linux")]
 async fn loss_is_measured_from_the_retransmissions_of_the_system<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let one = start(test_cluster.node::<BrokenLink<S>>(1, 2)).await;
-    let two = start(test_cluster.node::<S>(2, 2)).await;
+    // The connection must last: one that n2 dials would lose nothing.
+    let patient = |it: &mut quorate_runtime::Config| it.transport.idle_timeout *= 20;
+    let one = start(test_cluster.node::<BrokenLink<S>>(1, 2).configure(patient)).await;
+    let two = start(test_cluster.node::<S>(2, 2).configure(patient)).await;
     let address = two.local_addr().expect("it listens");
     let _lossy = BrokenLink::<S>::lossy(address, 10);
     one.join_cluster(vec![address]).await.expect("it joins");
