@@ -94,11 +94,14 @@ async fn loss_is_measured_from_the_retransmissions_of_the_system<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
     // The connection must last: one that n2 dials would lose nothing.
-    let patient = |it: &mut quorate_runtime::Config| it.transport.idle_timeout *= 20;
+    let patient = |it: &mut quorate_runtime::Config| {
+        it.transport.idle_timeout *= 20;
+        it.transport.retry_interval *= 20;
+    };
     let one = start(test_cluster.node::<BrokenLink<S>>(1, 2).configure(patient)).await;
     let two = start(test_cluster.node::<S>(2, 2).configure(patient)).await;
     let address = two.local_addr().expect("it listens");
-    let _lossy = BrokenLink::<S>::lossy(address, 10);
+    let _lossy = BrokenLink::<S>::lossy(address, 4);
     one.join_cluster(vec![address]).await.expect("it joins");
     let receiving = one.messages();
     let traffic = async {
@@ -108,9 +111,9 @@ async fn loss_is_measured_from_the_retransmissions_of_the_system<S: Runtime>() {
             S::default().sleep(Duration::from_millis(5)).await;
         }
     };
-    let is_exact = |it: &LinkHealth| it.loss.low >= 50 && it.loss.high - it.loss.low < 80;
+    let is_exact = |it: &LinkHealth| it.loss.low >= 15 && it.loss.high - it.loss.low < 60;
     let lossy = futures_lite::future::or(link(&two, 1, is_exact), traffic).await;
-    assert!(lossy.loss.permille < 200, "{lossy:?}");
+    assert!(lossy.loss.permille < 100, "{lossy:?}");
     one.shutdown().await;
     two.shutdown().await;
 }
