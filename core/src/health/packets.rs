@@ -1,8 +1,8 @@
 //! Packet loss as the operating system counts it.
 //!
-//! On a connection with other traffic, TCP notices a lost packet by the next one, and repairs it
-//! too soon for a round trip to look lost. The retransmissions still show it. They cover only the
-//! direction from this node to the peer.
+//! On a connection with other traffic, TCP's fast retransmit repairs a loss too soon for a round
+//! trip to look lost. The count of retransmissions still shows it, but only for the direction from
+//! this node to the peer.
 //!
 //! Example: in each of 12 reports, 3 of 100 packets were lost. That is 36 of 1200: 3 %, with 95 %
 //! confidence between 2.2 % and 4.0 %.

@@ -724,8 +724,8 @@ impl Sessions {
         let lags = may_lag && answer == Answer::Saved;
         let waits = !lags && !is_refused;
         if waits && let Some(copying) = self.copies.get_mut(&session) {
-            // A repeated request gets one answer, the latest. An equal one keeps its place, or
-            // retransmissions would postpone it for ever.
+            // A repeated request gets one answer, the latest. An unchanged answer keeps its earlier
+            // stamp, or retransmissions would postpone it for ever.
             let is_outdated = |(_, other, old): &(_, _, _)| *other == asker && *old != answer;
             copying.waiting.retain(|it| !is_outdated(it));
             if copying.waiting.iter().all(|(_, other, _)| *other != asker) {
@@ -733,7 +733,7 @@ impl Sessions {
             }
             self.settle_copy(cx, session);
             if self.copy_again.moment(&session).is_none() {
-                // The copy is queued behind those of all other sessions for a new backup.
+                // The answer must not wait for the queued copies of all other sessions.
                 self.send_copy(cx, session);
             }
         } else {
