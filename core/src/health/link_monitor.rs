@@ -319,6 +319,17 @@ impl LinkMonitor {
         })
     }
 
+    /// Bases a route on the fastest of the link's recent round trips. With too few of them, the
+    /// member gets no detour and is no relay.
+    pub(super) fn use_recent_min(&self, path: &mut PeerPath) {
+        let recent = self.links.get(&path.node).and_then(|link| {
+            let (latency, delays) = (link.window.recent_min()?, link.delays());
+            Some(Delays { latency, ..delays }.round_trip())
+        });
+        path.latency = path.latency.min(recent.unwrap_or(0));
+        path.forwards &= recent.is_some();
+    }
+
     /// This node has handled a timer `late`.
     pub(super) fn on_late(&mut self, now: Time, late: Duration) {
         // The cap keeps a single pause from masking later delays of the links.

@@ -975,7 +975,11 @@ impl Health {
             return;
         }
         self.routes_due = cx.now + self.config.route_interval;
-        let paths: Vec<PeerPath> = self.monitor.paths(cx.cluster).collect();
+        let mut paths: Vec<PeerPath> = self.monitor.paths(cx.cluster).collect();
+        if !self.is_mesh {
+            // An idle link gets a sample a minute, so a slow one would decide three checks.
+            (paths.iter_mut()).for_each(|path| self.monitor.use_recent_min(path));
+        }
         for (node, relay) in self.routes.check(self.me, &paths, &self.links) {
             let detour = relay.map(|relay| dial_through(node, relay, true));
             cx.out.push(detour.unwrap_or(Output::CloseRelayed(node)));

@@ -662,6 +662,30 @@ fn draining_member_is_no_relay() {
 }
 
 #[test]
+fn few_slow_round_trips_open_no_detour_beyond_a_mesh() {
+    for (millis, is_taken) in [
+        (&[80, 80, 80][..], false),
+        (&[200, 80, 15, 80], false),
+        (&[80, 80, 80, 80], true),
+    ] {
+        let mut scenario = with_slow_link(80);
+        join(&mut scenario, 4..=10);
+        scenario.member_event(testing::joined(Peer { boot: 2, ..peer(2) }));
+        for took in millis.iter().copied().map(Duration::from_millis) {
+            scenario.now = scenario.now + took;
+            let node = NodeId(2);
+            scenario.input(Input::RoundTrip { node, took });
+        }
+        // The checks are late, so unanswered probes do not count as lost.
+        for _ in 0..3 {
+            scenario.now = scenario.now + Config::LAN.route_interval;
+            scenario.input(Input::Tick);
+        }
+        assert_eq!(!scenario.relays.is_empty(), is_taken, "{millis:?}");
+    }
+}
+
+#[test]
 fn route_that_saves_little_is_not_taken() {
     for millis in [1, 22, 27] {
         let mut scenario = with_slow_link(millis);

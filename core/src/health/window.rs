@@ -30,6 +30,8 @@ const OUTLIER_US: u32 = 5_000;
 const OUTLIER_SPAN: u8 = 25;
 /// A single stall can span two check intervals, so losses in three count as recurring.
 pub(super) const RECURRING: usize = 3;
+/// The number of round trips that count as recent.
+const RECENT: usize = 4;
 /// z² of a 95 % confidence interval, in ten thousandths; and z.
 const Z_SQUARED: u64 = 38_416;
 const Z: u64 = 19_600;
@@ -190,6 +192,14 @@ impl Window {
     /// The smoothed round trip and its mean deviation, without those that were lost.
     pub(super) fn smoothed(&self) -> (u32, u32) {
         (self.smoothed, self.deviation)
+    }
+
+    /// The fastest of the last [`RECENT`] round trips; `None` if there are fewer.
+    pub(super) fn recent_min(&self) -> Option<Duration> {
+        let recent = self.ring.range(self.ring.len().checked_sub(RECENT)?..);
+        Some(Duration::from_micros(
+            recent.map(|it| it.took).min()?.into(),
+        ))
     }
 
     pub(super) fn latency(&self) -> Latency {
