@@ -51,6 +51,23 @@ pub(super) struct SentSample {
     is_app_limited: bool,
 }
 
+/// What was acknowledged since the last measurement, while the sender had more to send.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+struct Busy {
+    bytes: u64,
+    took: Duration,
+    /// The longest wait for an acknowledgement.
+    stall: Duration,
+}
+
+impl Busy {
+    /// The mean rate in bytes per second. A single stall says nothing about the bandwidth.
+    fn rate(self) -> u64 {
+        let nanos = (self.took - self.stall).as_nanos().max(1);
+        u64::try_from(u128::from(self.bytes) * 1_000_000_000 / nanos).unwrap_or(u64::MAX)
+    }
+}
+
 /// The congestion window of one connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct CongestionWindow {
@@ -69,6 +86,8 @@ pub(super) struct CongestionWindow {
     measured: Option<u64>,
     /// Since the last `take_measurement`, the sender has filled the window and had more to send.
     is_saturated: bool,
+    busy: Busy,
+    acked_at: Time,
 }
 
 impl Default for CongestionWindow {
@@ -84,6 +103,8 @@ impl Default for CongestionWindow {
             probing_until: None,
             measured: None,
             is_saturated: false,
+            busy: Busy::default(),
+            acked_at: Time::ZERO,
         }
     }
 }
@@ -102,10 +123,16 @@ impl CongestionWindow {
     /// The measurement since the last call, if there is one.
     pub(super) fn take_measurement(&mut self) -> Option<PathMeasurement> {
         let round_trip = Duration::from_nanos(self.measured.take()?);
+        let is_saturated = core::mem::take(&mut self.is_saturated);
+        let mean = core::mem::take(&mut self.busy).rate();
         Some(PathMeasurement {
             round_trip,
-            bytes_per_second: self.rate(),
-            is_saturated: core::mem::take(&mut self.is_saturated),
+            bytes_per_second: match is_saturated {
+                // The highest rate may be that of a burst, which a path allows only for a moment.
+                true => mean.min(self.rate()),
+                false => self.rate(),
+            },
+            is_saturated,
         })
     }
 
@@ -126,6 +153,13 @@ impl CongestionWindow {
         let delivered = self.delivered - sample.delivered;
         let was_full = delivered + SEGMENT_BYTES as u64 > self.bytes;
         self.is_saturated |= !sample.is_app_limited && was_full && self.probing_until.is_none();
+        if !sample.is_app_limited {
+            let waited = now.since(self.acked_at.max(sample.at));
+            self.busy.bytes += len as u64;
+            self.busy.took += waited;
+            self.busy.stall = self.busy.stall.max(waited);
+        }
+        self.acked_at = now;
         self.update_round_trip(now, took);
         let rate = delivered.saturating_mul(1_000_000_000) / took;
         if now >= self.period_ends {
@@ -348,5 +382,30 @@ mod tests {
         let mut path = Path::new(12_500_000, MS);
         path.run(1_000 * MS);
         assert!(path.window.take_measurement().unwrap().is_saturated);
+    }
+
+    #[test]
+    fn single_stall_does_not_lower_the_bandwidth() {
+        let mut path = Path::new(12_500_000, MS);
+        path.run(20 * MS);
+        path.busy_until += 500 * MS;
+        path.run(540 * MS);
+        let measured = path.window.take_measurement().unwrap();
+        assert!(
+            measured.is_saturated && measured.bytes_per_second > 10_000_000,
+            "{measured:?}"
+        );
+    }
+
+    /// A policer lets bursts pass at the speed of the line, and then drops packets.
+    #[test]
+    fn bandwidth_of_a_saturated_path_is_its_mean_rate_and_not_that_of_a_burst() {
+        let mut path = Path::new(5_000_000, MS / 20);
+        for nth in 1..=10 {
+            path.burst = 200_000;
+            path.run(nth * 100 * MS);
+        }
+        let measured = path.window.take_measurement().unwrap().bytes_per_second;
+        assert!((6_500_000..7_500_000).contains(&measured), "{measured}");
     }
 }

@@ -38,7 +38,7 @@ pub struct SessionStats {
 pub struct PathMeasurement {
     /// The round-trip time of the last acknowledged segment.
     pub round_trip: Duration,
-    /// The highest recent rate at which segments were acknowledged.
+    /// The rate at which segments were acknowledged: the mean if saturated, else the highest.
     pub bytes_per_second: u64,
     /// The sender filled the congestion window and had more to send, so the path limits the rate.
     pub is_saturated: bool,
