@@ -311,7 +311,7 @@ impl LinkMonitor {
         direct.map(|(node, link)| PeerPath {
             node,
             latency: match link.window.has_answer() {
-                true => link.delays().round_trip(),
+                true => link.delays_without_queue().round_trip(),
                 false => u16::MAX,
             },
             forwards: (cluster.live_member(node)).is_none_or(|it| !cluster.is_draining(it.peer())),
@@ -479,6 +479,16 @@ impl Link {
             loss: micros(permille * retransmission / 1000),
             own: micros(self.own_us),
         }
+    }
+
+    /// The delays that a detour could avoid. The queue of a saturated link would move to the relay
+    /// with the messages, so the latency is then at most the link's best time.
+    fn delays_without_queue(&self) -> Delays {
+        let mut delays = self.delays();
+        if self.bandwidth.is_some_and(|it| !it.is_at_least) {
+            delays.latency = Duration::from_micros(self.best_us(to_micros(delays.latency)));
+        }
+        delays
     }
 
     /// The best time of the last hour, the current time `now_us` included.

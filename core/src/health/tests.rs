@@ -685,6 +685,30 @@ fn few_slow_round_trips_open_no_detour_beyond_a_mesh() {
     }
 }
 
+/// The queue would move to the relay with the messages, and the route would flap.
+#[test]
+fn queue_of_a_saturated_link_opens_no_detour() {
+    for (when_idle, is_taken) in [(1, false), (50, true)] {
+        let mut scenario = with_slow_link(when_idle);
+        scenario.run(Config::LAN.latency_interval);
+        for _ in 0..48 {
+            measure(&mut scenario, 80);
+            let saturated = Measurement {
+                node: NodeId(2),
+                round_trips: Vec::new(),
+                bandwidth: Some(Bandwidth {
+                    bytes_per_second: 5_000_000,
+                    is_at_least: false,
+                }),
+                packets: Packets::default(),
+            };
+            scenario.input(Input::Measured(vec![saturated]));
+            scenario.run(Config::LAN.latency_interval);
+        }
+        assert_eq!(!scenario.relays.is_empty(), is_taken, "{when_idle} ms");
+    }
+}
+
 #[test]
 fn route_that_saves_little_is_not_taken() {
     for millis in [1, 22, 27] {
