@@ -79,6 +79,7 @@ fn published(nodes: u64) -> (Vec<Vec<PublishedLink>>, LinkTable, Vec<PeerPath>) 
             node,
             quality: 100,
             latency: latency(),
+            is_saturated: false,
         };
         let mut links: Vec<PublishedLink> = links.map(link).collect();
         links.sort_by_key(|link| link.node);
@@ -86,9 +87,11 @@ fn published(nodes: u64) -> (Vec<Vec<PublishedLink>>, LinkTable, Vec<PeerPath>) 
         links
     });
     let links = links.collect();
+    let latency = |node: NodeId| 100 + (node.0 * 37 % 8_000) as u16;
     let path = |node| PeerPath {
         node,
-        latency: 100 + (node.0 * 37 % 8_000) as u16,
+        latency: latency(node),
+        to_beat: latency(node),
         forwards: true,
         relay: None,
     };

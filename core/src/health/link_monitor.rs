@@ -129,7 +129,7 @@ impl Delays {
 /// How many bytes per second a link carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Bandwidth {
-    /// The highest rate at which bytes were acknowledged lately.
+    /// The rate at which bytes were acknowledged lately: the mean if saturated, else the highest.
     pub bytes_per_second: u64,
     /// The link was not saturated lately, so the rate is only a lower bound.
     pub is_at_least: bool,
@@ -308,26 +308,40 @@ impl LinkMonitor {
     /// The routes to the directly connected members, by id.
     pub(super) fn paths(&self, cluster: &Cluster<'_>) -> impl Iterator<Item = PeerPath> {
         let direct = self.links.iter().filter(|(_, link)| link.is_connected);
-        direct.map(|(node, link)| PeerPath {
-            node,
-            latency: match link.window.has_answer() {
-                true => link.delays_without_queue().round_trip(),
+        direct.map(|(node, link)| {
+            let latency = match link.window.has_answer() {
+                true => link.delays().round_trip(),
                 false => u16::MAX,
-            },
-            forwards: (cluster.live_member(node)).is_none_or(|it| !cluster.is_draining(it.peer())),
-            relay: link.relay,
+            };
+            let member = cluster.live_member(node);
+            PeerPath {
+                node,
+                latency,
+                to_beat: latency,
+                forwards: member.is_none_or(|it| !cluster.is_draining(it.peer())),
+                relay: link.relay,
+            }
         })
     }
 
-    /// Bases a route on the fastest of the link's recent round trips. With too few of them, the
-    /// member gets no detour and is no relay.
-    pub(super) fn use_recent_min(&self, path: &mut PeerPath) {
-        let recent = self.links.get(&path.node).and_then(|link| {
-            let (latency, delays) = (link.window.recent_min()?, link.delays());
-            Some(Delays { latency, ..delays }.round_trip())
-        });
-        path.latency = path.latency.min(recent.unwrap_or(0));
-        path.forwards &= recent.is_some();
+    /// Lowers the time that a detour must beat to the delays that it could avoid.
+    pub(super) fn discount(&self, path: &mut PeerPath, is_mesh: bool, peer_saturates: bool) {
+        let Some(link) = self.links.get(&path.node) else {
+            return;
+        };
+        let delays = link.delays();
+        let with_loss = |latency| Delays { latency, ..delays }.round_trip();
+        if link.is_saturated() || peer_saturates {
+            // The messages would wait as long at a relay, and the route would flap.
+            let best = Duration::from_micros(link.best_us(to_micros(delays.latency)));
+            path.to_beat = path.to_beat.min(with_loss(best));
+        }
+        if !is_mesh {
+            // An idle link gets one sample a minute, so three checks could see the same slow one.
+            // With too few samples the time is 0, which no detour beats.
+            let recent = link.window.recent_min().map_or(0, with_loss);
+            path.to_beat = path.to_beat.min(recent);
+        }
     }
 
     /// This node has handled a timer `late`.
@@ -442,6 +456,7 @@ impl LinkMonitor {
                 node,
                 quality: u8::try_from(link.quality(&delays) / 10).unwrap_or(100),
                 latency: delays.round_trip(),
+                is_saturated: link.is_saturated(),
             }
         })
     }
@@ -481,14 +496,8 @@ impl Link {
         }
     }
 
-    /// The delays that a detour could avoid. The queue of a saturated link would move to the relay
-    /// with the messages, so the latency is then at most the link's best time.
-    fn delays_without_queue(&self) -> Delays {
-        let mut delays = self.delays();
-        if self.bandwidth.is_some_and(|it| !it.is_at_least) {
-            delays.latency = Duration::from_micros(self.best_us(to_micros(delays.latency)));
-        }
-        delays
+    fn is_saturated(&self) -> bool {
+        self.bandwidth.is_some_and(|it| !it.is_at_least)
     }
 
     /// The best time of the last hour, the current time `now_us` included.

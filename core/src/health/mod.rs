@@ -214,6 +214,8 @@ pub struct PublishedLink {
     /// The smoothed round trip including retransmissions, in units of 10 µs. It saturates at
     /// `u16::MAX`.
     pub latency: u16,
+    /// The publisher sends as much as the link carries.
+    pub is_saturated: bool,
 }
 
 metrics! {
@@ -976,9 +978,9 @@ impl Health {
         }
         self.routes_due = cx.now + self.config.route_interval;
         let mut paths: Vec<PeerPath> = self.monitor.paths(cx.cluster).collect();
-        if !self.is_mesh {
-            // An idle link gets a sample a minute, so a slow one would decide three checks.
-            (paths.iter_mut()).for_each(|path| self.monitor.use_recent_min(path));
+        for path in &mut paths {
+            let peer_saturates = self.links.is_saturated(path.node, self.me);
+            self.monitor.discount(path, self.is_mesh, peer_saturates);
         }
         for (node, relay) in self.routes.check(self.me, &paths, &self.links) {
             let detour = relay.map(|relay| dial_through(node, relay, true));
@@ -1038,13 +1040,14 @@ impl PublishedLink {
     /// Whether the difference is too small to publish: below a tenth of the quality, and below an
     /// eighth of the round trip or 1 ms.
     fn is_like(&self, old: &PublishedLink) -> bool {
-        self.node == old.node
+        (self.node, self.is_saturated) == (old.node, old.is_saturated)
             && self.quality.abs_diff(old.quality) < 10
             && self.latency.abs_diff(old.latency) < (old.latency / 8).max(100)
     }
 
-    /// Links by ascending node as bytes: the distance of its id from the last one, its quality and
-    /// its latency. A distance above 254 takes eight more bytes. `None` for no links.
+    /// Links by ascending node as bytes: the distance of its id from the last one, its quality with
+    /// the saturation in the high bit, and its latency. A distance above 254 takes eight more
+    /// bytes. `None` for no links.
     fn encode(links: &[PublishedLink]) -> Option<Payload> {
         let (mut bytes, mut last) = (Vec::with_capacity(4 * links.len()), 0);
         for link in links {
@@ -1054,7 +1057,7 @@ impl PublishedLink {
             if short == u8::MAX {
                 bytes.extend_from_slice(&distance.to_le_bytes());
             }
-            bytes.push(link.quality);
+            bytes.push(link.quality | u8::from(link.is_saturated) << 7);
             bytes.extend_from_slice(&link.latency.to_le_bytes());
             last = link.node.0;
         }
@@ -1070,15 +1073,17 @@ impl PublishedLink {
                 (distance, rest) = (u64::from_le_bytes(*long), after);
             }
             let ([quality, latency @ ..], after) = rest.split_first_chunk::<3>()?;
+            let (quality, is_saturated) = (quality & 0x7f, quality >> 7 == 1);
             last = last.checked_add(distance)?;
             let is_repeated = distance == 0 && !links.is_empty();
-            if links.len() == LINKS_MAX || *quality > 100 || is_repeated {
+            if links.len() == LINKS_MAX || quality > 100 || is_repeated {
                 return None;
             }
             links.push(PublishedLink {
                 node: NodeId(last),
-                quality: *quality,
+                quality,
                 latency: u16::from_le_bytes(*latency),
+                is_saturated,
             });
             bytes = after;
         }

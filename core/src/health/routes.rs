@@ -49,12 +49,12 @@ struct Link {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct MemberLinks {
     links: Vec<Link>,
-    /// For each link, the latency and the quality that this member publishes.
-    published: Vec<(u16, u8)>,
+    /// For each link, the latency, the quality and the saturation that this member publishes.
+    published: Vec<(u16, u8, bool)>,
 }
 
 /// The latency that a published link adds to a route. A link of quality 0 is unusable.
-fn route_latency((latency, quality): (u16, u8)) -> u16 {
+fn route_latency((latency, quality, _): (u16, u8, bool)) -> u16 {
     if quality == 0 { NO_ROUTE } else { latency }
 }
 
@@ -88,6 +88,9 @@ pub struct PeerPath {
     pub node: NodeId,
     /// How long the direct route takes.
     pub latency: u16,
+    /// The part of that time which a detour must beat: without noise, and without a queue of the
+    /// hosts' own messages.
+    pub to_beat: u16,
     /// The member may be a relay: it is not being drained.
     pub forwards: bool,
     /// The member that forwards the messages of the hosts, if any.
@@ -146,13 +149,14 @@ impl LinkTable {
             let Some(&to) = to.filter(|to| **to != owner) else {
                 continue;
             };
-            let published = route_latency((link.latency, link.quality));
+            let values = (link.latency, link.quality, link.is_saturated);
+            let published = route_latency(values);
             let back = self.merge_reverse_latency(to, owner, published, near);
             let back = back.unwrap_or(published);
             let (latency, least) = (published.max(back), published.min(back));
             disputed += u64::from(latency != NO_ROUTE && latency - least > least.max(DISPUTED));
             row.links.push(Link { to, latency });
-            row.published.push((link.latency, link.quality));
+            row.published.push(values);
         }
         let old = core::mem::take(&mut self.rows[usize::from(owner)]);
         for (at, old) in old.links.iter().enumerate() {
@@ -185,12 +189,13 @@ impl LinkTable {
         let rows = self.nodes.iter().zip(&self.rows);
         rows.flat_map(|(owner, row)| {
             let links = row.links.iter().zip(&row.published);
-            links.map(|(link, &(latency, quality))| {
+            links.map(|(link, &(latency, quality, is_saturated))| {
                 let node = self.nodes[usize::from(link.to)];
                 let link = PublishedLink {
                     node,
                     quality,
                     latency,
+                    is_saturated,
                 };
                 (*owner, link)
             })
@@ -199,11 +204,17 @@ impl LinkTable {
 
     /// How long the route from one member to another takes: the slower of the two published values.
     pub(super) fn latency(&self, from: NodeId, to: NodeId) -> u16 {
-        let (Some(from), Some(to)) = (self.indices.get(&from), self.indices.get(&to)) else {
-            return NO_ROUTE;
-        };
-        let row = &self.rows[usize::from(*from)];
-        row.find(*to).map_or(NO_ROUTE, |at| row.links[at].latency)
+        (self.find(from, to)).map_or(NO_ROUTE, |(row, at)| row.links[at].latency)
+    }
+
+    /// Whether one member publishes that it saturates its link to another.
+    pub(super) fn is_saturated(&self, from: NodeId, to: NodeId) -> bool {
+        (self.find(from, to)).is_some_and(|(row, at)| row.published[at].2)
+    }
+
+    fn find(&self, from: NodeId, to: NodeId) -> Option<(&MemberLinks, usize)> {
+        let row = &self.rows[usize::from(*self.indices.get(&from)?)];
+        Some((row, row.find(*self.indices.get(&to)?)?))
     }
 
     /// How long the route to each relay takes, by index.
@@ -268,12 +279,12 @@ impl DetourSelector {
             let takes = u16::try_from(found >> 16).unwrap_or(NO_ROUTE);
             let relay = (found & 0xffff) as usize;
             let is_settled = match path.relay {
-                None => !is_better(takes, path.latency),
+                None => !is_better(takes, path.to_beat),
                 Some(relay) => {
                     let index = table.indices.get(&relay);
                     let here = index.map_or(NO_ROUTE, |index| to_relays[usize::from(*index)]);
                     let now = here.saturating_add(table.latency(relay, path.node));
-                    is_better(now, path.latency) && !is_better(takes, now)
+                    is_better(now, path.to_beat) && !is_better(takes, now)
                 }
             };
             if is_settled {
@@ -285,7 +296,7 @@ impl DetourSelector {
             if checks < CHECKS {
                 self.checks.push((path.node, checks));
             } else {
-                let is_detour = is_better(takes, path.latency);
+                let is_detour = is_better(takes, path.to_beat);
                 changes.push((path.node, is_detour.then(|| table.nodes[relay])));
             }
         }
@@ -316,6 +327,7 @@ mod tests {
                     node,
                     quality,
                     latency,
+                    is_saturated: false,
                 });
             }
         }
@@ -356,6 +368,7 @@ mod tests {
                 .map(|link| PeerPath {
                     node: link.node,
                     latency: link.latency,
+                    to_beat: link.latency,
                     forwards: link.quality > 0,
                     relay: None,
                 })
@@ -386,10 +399,12 @@ mod tests {
             node,
             quality: 100,
             latency,
+            is_saturated: false,
         };
         let path = |node, latency| PeerPath {
             node,
             latency,
+            to_beat: latency,
             forwards: true,
             relay: None,
         };

@@ -398,6 +398,7 @@ fn measured_links_are_published_and_read_by_others() {
         node: NodeId(node),
         quality: 100,
         latency,
+        is_saturated: false,
     };
     let read: Vec<(NodeId, PublishedLink)> = scenario.health.links_of_others().collect();
     let expected = [(NodeId(2), link((3, 400)))];
@@ -589,6 +590,7 @@ fn with_slow_link(millis: u64) -> Scenario {
         node: NodeId(2),
         quality: 100,
         latency: 1_200,
+        is_saturated: false,
     };
     let (owner, links) = (peer(3), PublishedLink::encode(&[link]));
     scenario.input(Input::LinksPublished { owner, links });
@@ -685,28 +687,67 @@ fn few_slow_round_trips_open_no_detour_beyond_a_mesh() {
     }
 }
 
-/// The queue would move to the relay with the messages, and the route would flap.
+/// For four minutes, the round trips to `node` take 80 ms, and this node saturates that link.
+fn saturate(scenario: &mut Scenario, node: u64) {
+    for _ in 0..48 {
+        let saturated = Measurement {
+            node: NodeId(node),
+            round_trips: vec![Duration::from_millis(80); window::WINDOW],
+            bandwidth: Some(Bandwidth {
+                bytes_per_second: 5_000_000,
+                is_at_least: false,
+            }),
+            packets: Packets::default(),
+        };
+        for (other, millis) in [(2, 30), (3, 10)].into_iter().filter(|it| it.0 != node) {
+            let (node, took) = (NodeId(other), Duration::from_millis(millis));
+            scenario.input(Input::RoundTrip { node, took });
+        }
+        scenario.input(Input::Measured(vec![saturated]));
+        scenario.run(Config::LAN.latency_interval);
+    }
+}
+
 #[test]
 fn queue_of_a_saturated_link_opens_no_detour() {
     for (when_idle, is_taken) in [(1, false), (50, true)] {
         let mut scenario = with_slow_link(when_idle);
         scenario.run(Config::LAN.latency_interval);
-        for _ in 0..48 {
-            measure(&mut scenario, 80);
-            let saturated = Measurement {
-                node: NodeId(2),
-                round_trips: Vec::new(),
-                bandwidth: Some(Bandwidth {
-                    bytes_per_second: 5_000_000,
-                    is_at_least: false,
-                }),
-                packets: Packets::default(),
-            };
-            scenario.input(Input::Measured(vec![saturated]));
-            scenario.run(Config::LAN.latency_interval);
-        }
+        saturate(&mut scenario, 2);
         assert_eq!(!scenario.relays.is_empty(), is_taken, "{when_idle} ms");
+        let published = scenario.links.pop().flatten().expect("it has links");
+        let links = PublishedLink::decode(&published).expect("they are valid");
+        assert_eq!([0, 1].map(|it| links[it].is_saturated), [true, false]);
     }
+}
+
+#[test]
+fn queue_of_a_link_that_the_peer_saturates_opens_no_detour() {
+    for is_saturated in [true, false] {
+        let mut scenario = with_slow_link(1);
+        scenario.run(Config::LAN.latency_interval);
+        let link = PublishedLink {
+            node: NodeId(1),
+            quality: 10,
+            latency: 8_000,
+            is_saturated,
+        };
+        let (owner, links) = (peer(2), PublishedLink::encode(&[link]));
+        scenario.input(Input::LinksPublished { owner, links });
+        for _ in 0..4 {
+            measure(&mut scenario, 80);
+            scenario.run(Config::LAN.route_interval);
+        }
+        assert_eq!(scenario.relays.is_empty(), is_saturated);
+    }
+}
+
+#[test]
+fn queue_of_a_saturated_link_to_a_relay_counts() {
+    let mut scenario = with_slow_link(30);
+    scenario.run(Config::LAN.latency_interval);
+    saturate(&mut scenario, 3);
+    assert_eq!(scenario.relays, []);
 }
 
 #[test]
@@ -724,6 +765,7 @@ fn published_links_round_trip_through_their_encoding_for_any_ids() {
         node: NodeId(node),
         quality: 100,
         latency: 512,
+        is_saturated: false,
     };
     let links = [1, 2, 256, 511, 600, u64::MAX].map(link);
     let bytes = PublishedLink::encode(&links).unwrap();

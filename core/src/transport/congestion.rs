@@ -397,6 +397,22 @@ mod tests {
         );
     }
 
+    #[test]
+    fn light_traffic_does_not_lower_the_bandwidth_of_a_burst() {
+        let mut path = Path::new(12_500_000, MS);
+        for nth in 0..100 {
+            let sample = path.window.on_sent(Time(2 * nth * MS), true);
+            path.window.on_acked(Time(2 * (nth + 1) * MS), sample, 100);
+        }
+        path.now = 200 * MS;
+        path.run(260 * MS);
+        let measured = path.window.take_measurement().unwrap();
+        assert!(
+            measured.is_saturated && measured.bytes_per_second > 10_000_000,
+            "{measured:?}"
+        );
+    }
+
     /// A policer lets bursts pass at the speed of the line, and then drops packets.
     #[test]
     fn bandwidth_of_a_saturated_path_is_its_mean_rate_and_not_that_of_a_burst() {

@@ -600,6 +600,7 @@ mod tests {
                     node,
                     quality,
                     latency,
+                    is_saturated: false,
                 },
             )
         };
