@@ -169,8 +169,9 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     /// its reply. The command must encode to the same bytes each time, which a `HashMap` does not
     /// guarantee. Each client may have one request open at a time, and must use increasing request
     /// ids for each state. The cluster remembers a client's last request until 4096 other clients
-    /// have made a later one. A host with more clients should track their request ids in its state.
-    /// If this future is dropped, repeat the call.
+    /// have made a later one; a client counts once for each state that it writes to. A host with
+    /// more clients should track their request ids in its state. If this future is dropped, repeat
+    /// the call.
     ///
     /// # Errors
     /// As [`apply`](Self::apply); [`Error::ReplyForgotten`] when the command took effect long ago,

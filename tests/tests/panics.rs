@@ -8,9 +8,9 @@ use std::path::Path;
 use std::sync::Mutex;
 
 use quorate_runtime::control::{Command, Placement, PlacementCommand, RoleSpec};
-use quorate_runtime::id::{NodeId, RoleName};
+use quorate_runtime::id::{LogIndex, NodeId, RoleName};
 use quorate_runtime::runtime::Runtime;
-use quorate_runtime::{ClusterEvent, ClusterNetworkManager};
+use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Entry, StateMachine, StateOnDisk};
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{CLUSTER, event, leader};
 use quorate_tests::pki::Authority;
@@ -34,6 +34,42 @@ impl io::Write for Log {
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A state whose commits fail.
+struct FullDisk;
+
+impl StateMachine for FullDisk {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, _: Entry<()>) {}
+}
+
+impl StateOnDisk for FullDisk {
+    fn applied(&self) -> io::Result<LogIndex> {
+        Ok(LogIndex(0))
+    }
+
+    fn commit(&mut self, _: LogIndex) -> io::Result<()> {
+        Err(io::ErrorKind::StorageFull.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        Ok(0)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn io::Read + Send>> {
+        Ok(Box::new(io::empty()))
+    }
+
+    fn restore(&mut self, _: &mut dyn io::Read) -> io::Result<()> {
         Ok(())
     }
 }
@@ -78,6 +114,11 @@ async fn panics_halt_the_node<S: Runtime>() {
         std::fs::write(home.join("node.key"), "damaged").expect("it is writable");
     });
     assert_eq!(of_task.await, "its task for certificates panicked");
+    let of_state = reason::<S>(&["has halted"], async |node, _| {
+        let state = node.replicated_on_disk("full", FullDisk).await;
+        let _halted = state.expect("it runs").apply(()).await;
+    });
+    assert_eq!(of_state.await, "its task for a replicated state panicked");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,6 +12,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use futures_channel::oneshot;
+use futures_lite::future::or;
 use quorate_core::control::MachineOperation;
 use quorate_core::id::{ClientId, LogIndex};
 use quorate_core::node::{Answer, Command, Refusal};
@@ -164,6 +166,8 @@ impl<M: StateMachine> Task<M> {
             while work.try_recv().is_ok() {}
         });
         let mut waiting = VecDeque::new();
+        // Dropping this ends the wait of the previous save, whose snapshot the node has given up.
+        let mut last_save = None;
         loop {
             if waiting.is_empty() {
                 let Ok(more) = work.recv().await else {
@@ -227,6 +231,10 @@ impl<M: StateMachine> Task<M> {
                 halted,
                 missing,
             } = results;
+            if let Some(reason) = &halted {
+                // Not on a blocking thread, where a panic of the log would not halt the node.
+                tracing::error!(state = %self.slot.name, %reason, "a replicated state has halted");
+            }
             for (sent, is_committed) in ended {
                 let (now, timeout) = (context.runtime.now(), context.proposal_timeout);
                 if self.slot.on_end(now, sent, is_committed, timeout) {
@@ -260,7 +268,9 @@ impl<M: StateMachine> Task<M> {
                 if kept_apart(&bytes).is_some() || saved_index(&bytes) > Some(index) {
                     // Commands continue meanwhile.
                     let later = send_when_safe(context.clone(), self.slot.clone(), index, bytes);
-                    context.tasks.spawn(later);
+                    let (save, replaced) = oneshot::channel::<()>();
+                    drop(last_save.replace(save));
+                    context.tasks.spawn(or(later, async { _ = replaced.await }));
                 } else {
                     send_saved(&context, &self.slot, index, &bytes).await;
                 }
@@ -548,7 +558,6 @@ impl<M: StateMachine> Task<M> {
 
     fn halt(&mut self, reason: &str, results: &mut Results) {
         self.slot.halt(reason);
-        tracing::error!(state = %self.slot.name, %reason, "a replicated state has halted");
         results.halted = Some(reason.to_owned());
         for waiters in std::mem::take(&mut self.awaited).into_values().flatten() {
             let error = self.slot.error().unwrap_or(Error::WrongAnswer);

@@ -275,7 +275,7 @@ async fn sources<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> Vec<
 }
 
 /// Whether every other voter is live and answers that it fetches the state, too.
-async fn all_lack_state<F: Future<Output = io::Result<()>>>(
+async fn all_lack_state<F: Future<Output = Holding>>(
     me: NodeId,
     voters: &Voters,
     live: &[Process],
@@ -286,8 +286,7 @@ async fn all_lack_state<F: Future<Output = io::Result<()>>>(
         return false;
     }
     for voter in live {
-        let lacks_it = |error: io::Error| is_fetching(&error) || cannot_store(&error);
-        if !ask(*voter).await.is_err_and(lacks_it) {
+        if !matches!(ask(*voter).await, Holding::Fetches | Holding::CannotStore) {
             return false;
         }
     }
@@ -389,7 +388,7 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
                 let turn = u32::try_from((place + 1).saturating_sub(needed)).unwrap_or(0);
                 Box::pin(async move {
                     context.runtime.sleep(CHECK_INTERVAL * turn).await;
-                    while holds(context, voter, slot).await.is_err() {
+                    while holds(context, voter, slot).await != Holding::Holds {
                         context.runtime.sleep(ASK_AGAIN).await;
                     }
                     voter.node
@@ -423,8 +422,8 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 ///
 /// # Errors
 /// [`Error::StateMissing`] when a member neither holds a state nor fetches it, when it cannot store
-/// it, when no other voter is alive, or when there is no quorum. Also the errors of
-/// [`until_members_are_known`].
+/// it, when this node is the only voter and cannot send it, when no other voter is alive, or when
+/// there is no quorum. Also the errors of [`until_members_are_known`].
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Result<(), Error> {
@@ -453,13 +452,14 @@ pub(crate) async fn until_others_hold<S: Runtime>(
             let (mut holders, mut refused) = (BTreeSet::new(), None);
             let mut quorum_seen_at = context.runtime.now();
             while let Some(next) = next_to_hold(context, &holders) {
-                let Err(error) = holds(context, next, &slot).await else {
+                let holding = holds(context, next, &slot).await;
+                if holding == Holding::Holds {
                     holders.insert(next);
                     continue;
-                };
+                }
                 let now = context.runtime.now();
                 let (_, since) = refused.filter(|(it, _)| *it == next).unwrap_or((next, now));
-                let is_fetching = is_fetching(&error);
+                let is_fetching = holding == Holding::Fetches;
                 refused = Some((next, if is_fetching { now } else { since }));
                 if view().is_some_and(|it| it.status.has_quorum) {
                     quorum_seen_at = now;
@@ -467,7 +467,10 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 // Without a quorum, no member can confirm that its state is current.
                 let is_late = now.since(since) >= APPLY_TIMEOUT
                     || now.since(since.max(quorum_seen_at)) >= context.leave_timeout;
-                if cannot_store(&error) || !is_fetching && is_late {
+                let has_no_source =
+                    is_only_voter() && (!slot.is_open() || slot.halted.get().is_some());
+                let is_hopeless = if is_fetching { has_no_source } else { is_late };
+                if is_hopeless || holding == Holding::CannotStore {
                     let (name, node) = (slot.name.clone(), next.node);
                     return Err(Error::StateMissing { name, node });
                 }
@@ -539,30 +542,29 @@ fn is_majority<S: Runtime>(context: &NodeContext<S>, holders: &BTreeSet<NodeId>)
     })
 }
 
-async fn holds<S: Runtime>(
-    context: &Arc<NodeContext<S>>,
-    voter: Process,
-    slot: &Slot,
-) -> io::Result<()> {
+/// Whether another node has a state on its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Holding {
+    Holds,
+    Fetches,
+    CannotStore,
+    /// It does not answer, or has not opened the state.
+    Unknown,
+}
+
+async fn holds<S: Runtime>(context: &Arc<NodeContext<S>>, voter: Process, slot: &Slot) -> Holding {
     let machine = slot.name.clone();
-    let peer = reach(context, voter.node).await?;
-    let answer = ask(context, &peer, Request::Hold { machine }).await?;
-    match wait(context, voter, answer, 2 * APPLY_TIMEOUT).await? {
-        Answer::Held => Ok(()),
-        Answer::Fetching => Err(io::ErrorKind::WouldBlock.into()),
-        Answer::CannotStore => Err(io::ErrorKind::StorageFull.into()),
-        Answer::No | Answer::Opened(_) | Answer::Part { .. } => Err(refused()),
+    let answer = async {
+        let peer = reach(context, voter.node).await?;
+        let answer = ask(context, &peer, Request::Hold { machine }).await?;
+        wait(context, voter, answer, 2 * APPLY_TIMEOUT).await
+    };
+    match answer.await {
+        Ok(Answer::Held) => Holding::Holds,
+        Ok(Answer::Fetching) => Holding::Fetches,
+        Ok(Answer::CannotStore) => Holding::CannotStore,
+        Ok(Answer::No | Answer::Opened(_) | Answer::Part { .. }) | Err(_) => Holding::Unknown,
     }
-}
-
-/// Whether [`holds`] has failed because the node fetches the state itself.
-fn is_fetching(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::WouldBlock
-}
-
-/// Whether [`holds`] has failed because the node's disk cannot store the state.
-fn cannot_store(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::StorageFull
 }
 
 /// Whether a fetch has failed at this node's disk. No other failure has an OS error code.
@@ -765,17 +767,14 @@ mod tests {
     fn former_voter_is_asked_only_if_all_voters_lack_the_state() {
         let voters = Voters::of(BTreeSet::from([1, 2, 3].map(NodeId)));
         let [n2, n3] = [2, 3].map(NodeId).map(|node| Process { node, boot: 1 });
-        let fetching = Err(io::ErrorKind::WouldBlock);
-        let all_lack = |live: &[Process], n3_answer: Result<(), io::ErrorKind>| {
-            let ask = |voter: Process| {
-                let answer = if voter == n3 { n3_answer } else { fetching };
-                std::future::ready(answer.map_err(io::Error::from))
-            };
+        let fetching = Holding::Fetches;
+        let all_lack = |live: &[Process], n3_answer| {
+            let ask = |voter| std::future::ready(if voter == n3 { n3_answer } else { fetching });
             futures_lite::future::block_on(all_lack_state(NodeId(1), &voters, live, ask))
         };
         assert!(all_lack(&[n2, n3], fetching));
-        assert!(!all_lack(&[n2, n3], Ok(())), "n3 has it");
-        assert!(!all_lack(&[n2, n3], Err(io::ErrorKind::TimedOut)));
+        assert!(!all_lack(&[n2, n3], Holding::Holds), "n3 has it");
+        assert!(!all_lack(&[n2, n3], Holding::Unknown));
         assert!(!all_lack(&[n2], fetching), "n3 is down");
     }
 

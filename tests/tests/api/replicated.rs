@@ -2007,6 +2007,38 @@ async fn restarted_only_voter_does_not_leave_with_a_state_that_a_forgotten_learn
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_voter_does_not_wait_for_a_fetch_of_a_state_that_it_cannot_send() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let one = restarted_only_voter(&cluster, false).await;
+    let two = cluster.started::<TokioRuntime>(2, 1).await;
+    let seeds = Vec::from_iter(one.local_addr());
+    two.join_cluster(seeds).await.expect("it joins");
+    let _fetches = open_large(&two).await;
+    let left = with_timeout(&TokioRuntime::default(), "leave", one.leave()).await;
+    let (name, node) = (MachineName::new("large").expect("a name"), NodeId(2));
+    assert_eq!(left, Err(Error::StateMissing { name, node }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_state_that_only_one_voter_has_opened_leaks_no_task_with_each_snapshot() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = join_as_voters(three_unjoined(&TestCluster::new(directory.path())).await).await;
+    let _without_commands = open_large(&all[0]).await;
+    let catalog = all[0].replicated::<Catalog>("c").await.expect("it runs");
+    let tasks_after = async |snapshots| {
+        while all[0].get_all_metrics().node.raft.snapshots_taken < snapshots {
+            let _exists = apply(&catalog, create("t".repeat(200))).await;
+        }
+        tokio::runtime::Handle::current()
+            .metrics()
+            .num_alive_tasks()
+    };
+    let (before, after) = (tasks_after(2).await, tasks_after(42).await);
+    assert!(after < before + 20, "{before} tasks, then {after}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restarted_only_voter_without_members_leaves_with_its_state() {
     let directory = tempfile::tempdir().expect("a directory");
     let one = restarted_only_voter(&TestCluster::new(directory.path()), false).await;
