@@ -134,9 +134,12 @@ impl ConnectionLimiter {
                 return Ok(());
             }
             let silent = counts.unknown().next().and_then(if_silent);
+            let own_network = counts
+                .unknown()
+                .filter(|(_, it)| network(it.from) == network(from));
             silent
-                .or_else(|| counts.crowded(from, network))
-                .or_else(|| counts.crowded(from, identity))
+                .or_else(|| crowded(counts.unknown(), from, network))
+                .or_else(|| crowded(own_network, from, identity))
                 .ok_or(PeerRefusal::TooMany(all))?
         };
         counts.end_waiting(nth);
@@ -192,17 +195,6 @@ impl Counts {
         waiting.filter(|(_, it)| !self.addresses[&it.from].is_member)
     }
 
-    /// The oldest connection of the group with the most slots, if it must give one to `from` (I2).
-    fn crowded(&self, from: IpAddr, group: fn(IpAddr) -> IpAddr) -> Option<u64> {
-        let mut groups = BTreeMap::new();
-        for (nth, it) in self.unknown() {
-            groups.entry(group(it.from)).or_insert((0, *nth)).0 += 1;
-        }
-        let own = groups.get(&group(from)).map_or(0, |(places, _)| *places);
-        let (most, oldest) = groups.into_values().max()?;
-        (most > own + 1).then_some(oldest)
-    }
-
     fn end_waiting(&mut self, nth: u64) {
         if let Some(waiting) = self.waiting.remove(&nth)
             && let Some(own) = self.addresses.get_mut(&waiting.from)
@@ -210,6 +202,21 @@ impl Counts {
             own.handshakes -= 1;
         }
     }
+}
+
+/// The oldest connection of the group with the most slots, if it must give one to `from` (I2).
+fn crowded<'a>(
+    waiting: impl Iterator<Item = (&'a u64, &'a Waiting)>,
+    from: IpAddr,
+    group: fn(IpAddr) -> IpAddr,
+) -> Option<u64> {
+    let mut groups = BTreeMap::new();
+    for (nth, it) in waiting {
+        groups.entry(group(it.from)).or_insert((0, *nth)).0 += 1;
+    }
+    let own = groups.get(&group(from)).map_or(0, |(places, _)| *places);
+    let (most, oldest) = groups.into_values().max()?;
+    (most > own + 1).then_some(oldest)
 }
 
 /// The /64 of an IPv6 address. An IPv4 address stands for itself.
@@ -352,6 +359,16 @@ mod tests {
         let revoked = silent.each_ref().map(is_revoked);
         assert_eq!(revoked, [true, false, false, false, false]);
         assert!(!is_revoked(&member) && !newer.iter().any(is_revoked));
+    }
+
+    #[test]
+    fn ipv6_network_with_most_places_takes_none_from_another_network() {
+        let limiter = limiter();
+        let of_host = |host| limiter.admit(NOW, [0x2001, 0xdb8, 0, 0, 0, 0, 0, host].into());
+        let others = [1, 1].map(|last| admit(&limiter, last));
+        let _flood = [1, 2, 3, 4].map(|host| of_host(host).expect("room"));
+        assert_eq!(of_host(5).expect_err("no room"), PeerRefusal::TooMany(6));
+        assert!(!others.iter().any(is_revoked));
     }
 
     #[test]
