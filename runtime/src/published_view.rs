@@ -325,10 +325,12 @@ impl PublishedView {
         self.is_draining && self.role_spec(role).is_some_and(|spec| spec.exclusive)
     }
 
-    /// Whether the roles, the role lease or the drain differ in `later`.
+    /// Whether the roles, their specifications, the role lease or the drain differ in `later`.
     pub(crate) fn has_other_roles(&self, later: &PublishedView) -> bool {
         let own = |it: &PublishedView| (it.role_lease_end, it.is_draining);
-        !Arc::ptr_eq(&self.roles, &later.roles) || own(self) != own(later)
+        !Arc::ptr_eq(&self.roles, &later.roles)
+            || !Arc::ptr_eq(&self.role_specs, &later.role_specs)
+            || own(self) != own(later)
     }
 
     /// The roles that a boot of a node holds.
@@ -418,5 +420,14 @@ pub(crate) mod tests {
             rejection_reason: None,
             metrics: Metrics::default(),
         }
+    }
+
+    #[test]
+    fn holders_learn_of_a_changed_specification() {
+        let before = view(&[1], &[State::Alive], &[]);
+        let mut later = before.clone();
+        assert!(!before.has_other_roles(&later));
+        later.role_specs = Arc::new(Vec::new());
+        assert!(before.has_other_roles(&later));
     }
 }
