@@ -16,6 +16,9 @@ use super::event::Address;
 use crate::node::Action;
 use crate::wire::codec;
 
+/// The capacity that the scratch buffer keeps between steps.
+const SCRATCH_KEPT: usize = 16 << 20;
+
 // The tags of actions. The numbers are frozen.
 const SEND: u8 = 0;
 const DIAL: u8 = 1;
@@ -41,6 +44,9 @@ impl Fingerprint {
             encode(action, scratch);
         }
         self.0 = XxHash3_64::oneshot_with_seed(self.0, scratch);
+        // One step can hold a whole snapshot.
+        scratch.clear();
+        scratch.shrink_to(SCRATCH_KEPT);
     }
 
     /// Its lowest sixteen bits, which a recording stores with each step.
@@ -120,6 +126,13 @@ mod tests {
             record: crate::durable::Record::Boot { boot: 1 },
         };
         assert_eq!(of(&[&[boot], &[hangup(7)]]).word(), GOLDEN);
+    }
+
+    #[test]
+    fn large_buffer_is_not_kept() {
+        let mut scratch = Vec::with_capacity(4 * SCRATCH_KEPT);
+        Fingerprint::default().fold(&[], &mut scratch);
+        assert!(scratch.capacity() < 2 * SCRATCH_KEPT);
     }
 
     /// Recordings of older builds depend on it.
