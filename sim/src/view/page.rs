@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::view_model::{Delivery, Event, Lane, Sent, ViewModel};
 use crate::checkers::Violation;
@@ -17,6 +17,8 @@ use crate::report::Report;
 const MESSAGES_MAX: usize = 30_000;
 /// A page holds at most this many events.
 const EVENTS_MAX: usize = 60_000;
+/// A lane holds at most this many changes of only its commit index and last index.
+const LOG_CHANGES_MAX: usize = 20_000;
 /// The initial window starts this long before a violation.
 const BEFORE_VIOLATION_US: u64 = 2_000_000;
 /// The initial window ends this long after a violation.
@@ -125,7 +127,7 @@ pub fn render(caption: &Caption, view_model: &ViewModel, window: Window) -> Page
         "violation": violation,
         "unmet": caption.unmet,
         "kinds": kinds,
-        "lanes": column(&view_model.lanes, lane),
+        "lanes": column(&view_model.lanes, |it| lane(it, from_us, to_us, LOG_CHANGES_MAX)),
         "events": events(&kept_events),
         "events_left_out": events_left_out,
         "acked": count("acked"),
@@ -206,9 +208,28 @@ fn column<R, T>(rows: impl IntoIterator<Item = R>, field: impl Fn(R) -> T) -> Ve
     rows.into_iter().map(field).collect()
 }
 
-fn lane(lane: &Lane) -> Value {
-    let at = deltas(lane.changes.iter().map(|(at, _)| *at));
-    json!({ "at": at, "changes": column(&lane.changes, |(_, changes)| changes) })
+/// Encodes the changes of a lane. Those that only move the log are thinned to `most`, like events;
+/// a change that is left out becomes part of the next one.
+fn lane(lane: &Lane, from: u64, to: u64, most: usize) -> Value {
+    let all = &lane.changes;
+    let is_of_log = |index: &usize| {
+        all[*index]
+            .1
+            .keys()
+            .all(|it| it == "commit" || it == "last")
+    };
+    let mut of_log = Vec::from_iter((0..all.len().saturating_sub(1)).filter(is_of_log));
+    of_log.sort_by_key(|index| (!(from..=to).contains(&all[*index].0), index.reverse_bits()));
+    let left_out = BTreeSet::from_iter(of_log.into_iter().skip(most));
+    let (mut kept, mut merged) = (Vec::new(), Map::new());
+    for (index, (at, changes)) in all.iter().enumerate() {
+        merged.extend(changes.clone());
+        if !left_out.contains(&index) {
+            kept.push((*at, std::mem::take(&mut merged)));
+        }
+    }
+    let at = deltas(kept.iter().map(|(at, _)| *at));
+    json!({ "at": at, "changes": column(kept, |(_, changes)| changes) })
 }
 
 fn events(events: &[&Event]) -> Value {
@@ -296,6 +317,23 @@ mod tests {
         assert_eq!(kept(5), [1, 2, 5, 6, 9]);
         assert_eq!(kept(3), [2, 5, 6]);
         assert_eq!(kept(1), [6]);
+    }
+
+    #[test]
+    fn thinned_lane_keeps_its_window_and_the_state_at_each_other_change() {
+        let change = |at| match at {
+            50 => (at, Map::from_iter([("term".into(), 2.into())])),
+            _ => (at, Map::from_iter([("commit".into(), at.into())])),
+        };
+        let busy = Lane {
+            changes: (1..=100).map(change).collect(),
+            ..Lane::default()
+        };
+        let changes = json!([
+            { "commit": 10 }, { "commit": 11 }, { "commit": 49, "term": 2 }, { "commit": 100 },
+        ]);
+        let expected = json!({ "at": [10, 1, 39, 50], "changes": changes });
+        assert_eq!(lane(&busy, 10, 11, 2), expected);
     }
 
     #[test]
