@@ -291,6 +291,18 @@ fn step_that_crashed_the_node_is_recorded() {
     let replayed = replayed.unwrap();
     assert_eq!((replayed.steps, replayed.tail), (10, Tail::Cut { torn: 0 }));
     assert_eq!(last, in_memory.events.last().cloned());
+
+    // A panic of the replayed node agrees with the recording only in that step.
+    encode_end(writer.next(), End::Halted, &mut bytes);
+    let mut replay = Replay::open(&bytes).unwrap();
+    for number in 1..10 {
+        replay.step().unwrap();
+        let ended = replay.clone().end_after_panic();
+        assert!(matches!(ended, Err(ReplayError::Diverged { at, .. }) if at == number));
+    }
+    replay.step().unwrap();
+    assert_eq!(replay.end_after_panic(), Ok(()));
+    assert_eq!(replay.tail(), Some(Tail::Ended(End::Halted)));
 }
 
 #[test]

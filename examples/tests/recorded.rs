@@ -101,7 +101,7 @@ fn recording_of_a_killed_leader_is_replayed_and_explained() {
 
     let record = &recording_import.record;
     let ended = |this: &&quorate_sim::record::TraceEvent| {
-        this.node == Some(old) && matches!(this.what, What::Ended(_))
+        this.node == Some(old) && matches!(this.what, What::Ended { .. })
     };
     let ended_ns = record.all.iter().find(ended).expect("it was killed").at_ns;
     let new = leader_after(record, ended_ns);

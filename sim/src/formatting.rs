@@ -67,7 +67,7 @@ pub fn trace_event(this: &TraceEvent) -> String {
         What::Started { boot, .. } => format!("process starts, boot {boot}"),
         What::Crashed { moment } => format!("process crashes ({})", reached(*moment)),
         What::Stopped(why) => format!("process ends ({why})"),
-        What::Ended(tail) => format!("recording {}", tail_of(*tail)),
+        What::Ended { tail, runs_on } => format!("recording {}", tail_of(*tail, *runs_on)),
         What::Paused(span) => format!("process is paused: its next step is {span} later"),
         What::Resumed => "process resumes".to_string(),
         What::Healed => "all faults are healed".to_string(),
@@ -86,15 +86,17 @@ fn kind(fault: &Fault) -> &'static str {
     }
 }
 
-/// How a recording ends.
+/// How a recording ends, and whether its process is known to have run on.
 #[must_use]
-pub fn tail_of(tail: Tail) -> String {
+pub fn tail_of(tail: Tail, runs_on: bool) -> String {
+    let process = match runs_on {
+        true => "the process ran on",
+        false => "the process died or was still running",
+    };
     match tail {
         Tail::Ended(end) => format!("ends: {end}"),
-        Tail::Cut { torn: 0 } => "breaks off: the process died or was still running".to_string(),
-        Tail::Cut { torn } => {
-            format!("breaks off in {torn} torn bytes: the process died or was still running")
-        }
+        Tail::Cut { torn: 0 } => format!("breaks off: {process}"),
+        Tail::Cut { torn } => format!("breaks off in {torn} torn bytes: {process}"),
     }
 }
 

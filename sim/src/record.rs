@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 use quorate_core::id::{LinkId, Lsn, NodeId};
 use quorate_core::node::{Action, Arrival, Event};
 use quorate_core::notice::Notice;
-use quorate_core::recording::{self, Start, Tail};
+use quorate_core::recording::{Start, Tail};
 use quorate_core::time::{Time, Wake};
 use quorate_core::wire::Message;
 
@@ -55,7 +55,12 @@ pub enum What {
         moment: CrashPoint,
     },
     /// The recording of a real node's boot ends.
-    Ended(Tail),
+    Ended {
+        /// How it ends.
+        tail: Tail,
+        /// The process is known to have run on.
+        runs_on: bool,
+    },
     /// A real node takes no step for this long, although a timer comes due.
     Paused(Span),
     /// A paused process resumes.
@@ -69,8 +74,7 @@ pub enum What {
 impl What {
     /// Whether a recording ends while its process runs on.
     pub(crate) fn is_recorder_stop(&self) -> bool {
-        use recording::End::{Behind, Full, TooLong};
-        matches!(self, What::Ended(Tail::Ended(Full | Behind | TooLong)))
+        matches!(self, What::Ended { runs_on: true, .. })
     }
 }
 
@@ -166,7 +170,7 @@ impl TraceEvent {
     pub fn is_end(&self) -> bool {
         matches!(
             self.what,
-            What::Crashed { .. } | What::Stopped(_) | What::Ended(_)
+            What::Crashed { .. } | What::Stopped(_) | What::Ended { .. }
         )
     }
 }
@@ -312,9 +316,11 @@ impl Record {
             What::Started { .. } => known(&self.ended),
             What::Resumed => known(&self.paused),
             What::Crashed { .. } => known(&self.pending_crashes),
-            What::Stopped(_) | What::Ended(_) | What::Paused(_) | What::Healed | What::Step(_) => {
-                None
-            }
+            What::Stopped(_)
+            | What::Ended { .. }
+            | What::Paused(_)
+            | What::Healed
+            | What::Step(_) => None,
             What::Violated(_) => number.checked_sub(1),
         };
         let this = TraceEvent {

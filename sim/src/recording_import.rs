@@ -23,7 +23,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_core::id::{ClusterId, Peer};
-use quorate_core::recording::{Fingerprint, ReplayError, Tail};
+use quorate_core::recording::{End, Fingerprint, ReplayError, Tail};
 use serde::Serialize;
 
 use self::boot::ReplayedBoot;
@@ -71,6 +71,8 @@ pub struct RecordedBoot {
     /// How it ends.
     #[serde(serialize_with = "tail_as_text")]
     pub tail: Tail,
+    /// Its process is known to have run on after the end.
+    pub runs_on: bool,
     /// The step at which the replayed node panics, if it does. The record ends before that step.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub panic: Option<String>,
@@ -189,6 +191,19 @@ pub fn read(paths: &[PathBuf]) -> Result<ImportedRecordings, ImportError> {
     boots.sort_by_key(|boot: &ReplayedBoot| boot.info.boot);
     check(&boots)?;
     let (connections, matches) = connections::pair(&boots);
+    let outliving = connections::outliving(&boots, &matches);
+    for RecordedBoot {
+        boot,
+        tail,
+        runs_on,
+        ..
+    } in boots.iter_mut().map(|it| &mut it.info)
+    {
+        *runs_on = match tail {
+            Tail::Ended(end) => matches!(end, End::Full | End::Behind | End::TooLong),
+            Tail::Cut { .. } => outliving.contains(boot),
+        };
+    }
     let line = clock::align(&mut boots, &matches);
     let record = merge::merge(&boots, &connections, &matches, &line);
     Ok(ImportedRecordings {
@@ -260,5 +275,5 @@ fn as_text<S: serde::Serializer>(value: &impl fmt::Display, to: S) -> Result<S::
 }
 
 fn tail_as_text<S: serde::Serializer>(value: &Tail, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(&formatting::tail_of(*value))
+    to.collect_str(&formatting::tail_of(*value, false))
 }

@@ -70,7 +70,7 @@ fn recorded_boots(record: &Record, skew: impl Fn(NodeId) -> i64) -> BTreeMap<Pee
                 recorded_boot.bytes.extend(recorded_boot.writer.take());
                 running.remove(&node);
             }
-            What::Ended(_)
+            What::Ended { .. }
             | What::FaultInjected(_)
             | What::Paused(_)
             | What::Resumed
@@ -229,7 +229,15 @@ fn why_names_the_end_of_the_old_leader() {
     let ended = record
         .all
         .iter()
-        .find(|this| matches!(this.what, What::Ended(Tail::Cut { .. })))
+        .find(|this| {
+            matches!(
+                this.what,
+                What::Ended {
+                    tail: Tail::Cut { .. },
+                    ..
+                }
+            )
+        })
         .expect("the leader crashed");
     let old = ended.node.expect("a node");
     assert_eq!(down_since(&record, old, ended.at_ns + 1), Some(ended.at_ns));
@@ -411,7 +419,7 @@ fn bad_recording_is_reported_with_its_file_and_position() {
             }
             What::Crashed { .. } | What::Stopped(_) => break,
             What::Started { .. }
-            | What::Ended(_)
+            | What::Ended { .. }
             | What::FaultInjected(_)
             | What::Paused(_)
             | What::Resumed
@@ -490,6 +498,25 @@ fn imported(name: &str, scenario: &str, unrecorded: &[NodeId]) -> Record {
 }
 
 #[test]
+fn node_whose_recording_was_fetched_early_is_not_shown_as_crashed() {
+    let plan = Plan::from_text("t", "nodes 3\nclients none\nend at 8s").expect("a plan");
+    let directory = folder("fetched");
+    for (peer, mut boot) in recorded_boots(&des::record(&plan).1, |_| 0) {
+        if peer.node == NodeId(1) {
+            boot.bytes.truncate(boot.bytes.len() / 2);
+        }
+        std::fs::write(file(&directory, peer), boot.bytes).expect("written");
+    }
+    let printed = text(&sim(&["replay", "--quiet", &directory.to_string_lossy()]));
+    assert!(printed.contains(": the process ran on"), "{printed}");
+    let imported = recording_import::read(&[directory]);
+    let record = imported.expect("replayed").record;
+    assert_eq!(down_since(&record, NodeId(1), record.end_ns), None);
+    let events = quorate_sim::view::build_model(&record).events;
+    assert!(events.iter().all(|it| it.kind != "crash"));
+}
+
+#[test]
 fn crash_of_a_leader_with_a_fast_clock_comes_before_the_failover() {
     let scenario = "nodes 3\nclients none\nat 1s transfer leadership to n1\n\
                     at 2s clock n1 drift +50000ppm\nat 10020ms crash n1\nend at 12s";
@@ -507,7 +534,7 @@ fn boots_of_a_node_do_not_overlap_although_a_clock_stands_still() {
     let mut runs = false;
     for this in &imported("still", scenario, &[]).all {
         let starts = matches!(this.what, What::Started { .. });
-        if this.node == Some(NodeId(1)) && (starts || matches!(this.what, What::Ended(_))) {
+        if this.node == Some(NodeId(1)) && (starts || matches!(this.what, What::Ended { .. })) {
             assert_ne!(runs, starts, "at {} ns", this.at_ns);
             runs = starts;
         }

@@ -25,6 +25,8 @@ pub struct Replay<'a> {
     node: Node,
     fingerprint: Fingerprint,
     steps: u64,
+    /// The position of the last step in the recording.
+    offset: usize,
     last: Option<(Time, Event)>,
     actions: Vec<Action>,
     scratch: Vec<u8>,
@@ -198,6 +200,7 @@ impl<'a> Replay<'a> {
             start,
             fingerprint: Fingerprint::default(),
             steps: 0,
+            offset: 0,
             last: None,
             actions: Vec::new(),
             scratch: Vec::new(),
@@ -219,6 +222,20 @@ impl<'a> Replay<'a> {
             Some(error) => Err(error.clone()),
             None => Ok(self.last().filter(|_| self.tail.is_none())),
         }
+    }
+
+    /// Ends the replay after the node has panicked in [`step`](Self::step).
+    ///
+    /// # Errors
+    /// `Diverged` if the recorded node returned from that step.
+    pub fn end_after_panic(&mut self) -> Result<(), ReplayError> {
+        if !self.frame.is_unanswered || !self.frame.rest.is_empty() {
+            return Err(self.diverged());
+        }
+        if let Ok(Next::Tail(tail)) = self.reader.next(self.steps.saturating_add(1)) {
+            self.tail = Some(tail);
+        }
+        Ok(())
     }
 
     /// The step taken last.
@@ -287,7 +304,7 @@ impl<'a> Replay<'a> {
         let (now, check, event) = self.frame.next().ok_or_else(unknown)?;
 
         let before = self.fingerprint;
-        self.steps = number;
+        (self.steps, self.offset) = (number, offset);
         self.actions.clear();
         self.last = Some((now, event.clone()));
         self.node.step(now, event, &mut self.actions);
@@ -295,12 +312,16 @@ impl<'a> Replay<'a> {
         if self.frame.agrees(check, before, self.fingerprint) {
             return Ok(());
         }
-        Err(ReplayError::Diverged {
-            at: number,
-            now,
-            offset,
+        Err(self.diverged())
+    }
+
+    fn diverged(&self) -> ReplayError {
+        ReplayError::Diverged {
+            at: self.steps,
+            now: self.last.as_ref().map_or(self.start.now, |(now, _)| *now),
+            offset: self.offset,
             made_by: self.reader.made_by.clone(),
-        })
+        }
     }
 }
 

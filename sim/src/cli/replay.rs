@@ -203,7 +203,7 @@ fn line((index, recorded_boot): (usize, &RecordedBoot)) -> String {
         formatting::moment(place.until_ns).trim_end(),
         recorded_boot.steps,
         recorded_boot.fingerprint,
-        formatting::tail_of(recorded_boot.tail),
+        formatting::tail_of(recorded_boot.tail, recorded_boot.runs_on),
         recorded_boot.file.display(),
     )
 }

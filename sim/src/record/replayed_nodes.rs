@@ -79,7 +79,7 @@ impl<'a> ReplayedNodes<'a> {
                     host_mutants::step(fault, node, step.now, event, &mut self.actions);
                 }
             }
-            What::Crashed { .. } | What::Stopped(_) | What::Ended(_) => {
+            What::Crashed { .. } | What::Stopped(_) | What::Ended { .. } => {
                 self.running.remove(&node);
             }
             What::FaultInjected(_)

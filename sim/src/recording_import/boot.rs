@@ -70,7 +70,12 @@ impl ReplayedBoot {
         });
         let panic = match replayed {
             Ok(ended) => ended.map(|()| None)?,
-            Err(message) => Some(describe_panic(&replay, &message)),
+            Err(message) => {
+                let panic = describe_panic(&replay, &message);
+                let diverged = |error| broken(error, Some(format!("\n    {panic}")));
+                replay.end_after_panic().map_err(diverged)?;
+                Some(panic)
+            }
         };
         let info = RecordedBoot {
             file: file.to_owned(),
@@ -79,6 +84,7 @@ impl ReplayedBoot {
             steps: steps.len() as u64,
             fingerprint: replay.fingerprint(),
             tail: replay.tail().unwrap_or(Tail::Cut { torn: 0 }),
+            runs_on: false,
             panic,
             place: Alignment::default(),
         };

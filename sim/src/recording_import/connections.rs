@@ -5,7 +5,8 @@
 //! number, so the content distinguishes even connections that follow each other closely.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorate_core::id::{LinkId, Peer};
 use quorate_core::node::{Action, Arrival, Event};
@@ -13,6 +14,9 @@ use quorate_core::node::{Action, Arrival, Event};
 use super::boot::ReplayedBoot;
 use crate::record::End;
 use crate::trace::digest;
+
+/// How far the ranks of two ends may differ among the ends that have the same message.
+const RANKS_APART_MAX: usize = 16;
 
 /// The connection and end of each link of each boot.
 pub(super) type Connections = Vec<BTreeMap<LinkId, End>>;
@@ -57,6 +61,31 @@ pub(super) fn pair(boots: &[ReplayedBoot]) -> (Connections, Matches) {
     (ends, matches)
 }
 
+/// The boots whose processes ran on after their recordings broke off: another node has received
+/// their unrecorded messages for a second. A crash loses only those of the last moment.
+pub(super) fn outliving(boots: &[ReplayedBoot], matches: &Matches) -> BTreeSet<Peer> {
+    let mut outliving = BTreeSet::new();
+    for (index, boot) in boots.iter().enumerate() {
+        // For each sender, when its first and last message after the recorded ones arrived.
+        let (mut senders, mut unrecorded) = (BTreeMap::new(), BTreeMap::new());
+        for (number, step) in boot.steps.iter().enumerate() {
+            if let Event::LinkUp(Arrival { link, peer, .. }) = &step.event {
+                senders.insert(*link, *peer);
+            } else if let Event::Received { link, .. } = &step.event
+                && let Some(sender) = senders.get(link)
+            {
+                unrecorded.entry(*sender).or_insert((step.now, step.now)).1 = step.now;
+                if matches.contains_key(&(index, number)) {
+                    unrecorded.remove(sender);
+                }
+            }
+        }
+        unrecorded.retain(|_, (first, last)| last.since(*first) >= Duration::from_secs(1));
+        outliving.extend(unrecorded.into_keys());
+    }
+    outliving
+}
+
 /// For each message that one end sent and the other received: the steps that sent it, each paired
 /// with the step that received it.
 fn delivered<'a>(
@@ -74,17 +103,11 @@ fn delivered<'a>(
 /// than with its own. Both nodes usually see their connections come up in the same order, so two
 /// pairs stay crossed only if they share more that way.
 fn called_ends(seen: &[LocalEnd]) -> BTreeMap<usize, usize> {
-    let mut called: BTreeMap<(Peer, Peer), Vec<usize>> = BTreeMap::new();
-    for (place, end) in seen.iter().enumerate().filter(|(_, end)| !end.is_dialed) {
-        called.entry((end.to, end.from)).or_default().push(place);
-    }
     let mut shared = BTreeMap::new();
-    for (place, dialed) in seen.iter().enumerate().filter(|(_, end)| end.is_dialed) {
-        for other in called.get(&(dialed.from, dialed.to)).into_iter().flatten() {
-            let end = &seen[*other];
-            let count = delivered(dialed, end).count() + delivered(end, dialed).count();
-            shared.extend((count > 0).then_some(((place, *other), count)));
-        }
+    for (place, other) in possible_pairs(seen) {
+        let (dialed, end) = (&seen[place], &seen[other]);
+        let count = delivered(dialed, end).count() + delivered(end, dialed).count();
+        shared.insert((place, other), count);
     }
     let mut candidates = Vec::from_iter(shared.keys().copied());
     candidates.sort_by_key(|pair| Reverse(shared[pair]));
@@ -104,6 +127,35 @@ fn called_ends(seen: &[LocalEnd]) -> BTreeMap<usize, usize> {
         {
             pairs.extend([(first, early), (second, late)]);
             diallers.extend([(early, first), (late, second)]);
+        }
+    }
+    pairs
+}
+
+/// The dialling and accepting ends that share a message. A node that is rejected for a day makes
+/// thousands of equal connections, so only ends of about the same rank among them can be a pair.
+fn possible_pairs(seen: &[LocalEnd]) -> BTreeSet<(usize, usize)> {
+    let mut by_boots: BTreeMap<(Peer, Peer), Vec<(u64, bool, usize)>> = BTreeMap::new();
+    for (place, end) in seen.iter().enumerate() {
+        let (boots, there, back) = match end.is_dialed {
+            true => ((end.from, end.to), &end.sent, &end.received),
+            false => ((end.to, end.from), &end.received, &end.sent),
+        };
+        let messages = by_boots.entry(boots).or_default();
+        messages.extend(there.keys().map(|digest| (*digest, false, place)));
+        messages.extend(back.keys().map(|digest| (*digest, true, place)));
+    }
+    let mut pairs = BTreeSet::new();
+    for mut messages in by_boots.into_values() {
+        messages.sort_unstable();
+        for equal in messages.chunk_by(|a, b| (a.0, a.1) == (b.0, b.1)) {
+            let places = equal.iter().map(|(.., place)| *place);
+            let (dialed, called): (Vec<_>, Vec<_>) = places.partition(|it| seen[*it].is_dialed);
+            for (rank, place) in dialed.into_iter().enumerate() {
+                let near = called.iter().take(rank + RANKS_APART_MAX + 1);
+                let near = near.skip(rank.saturating_sub(RANKS_APART_MAX));
+                pairs.extend(near.map(|other| (place, *other)));
+            }
         }
     }
     pairs
@@ -189,6 +241,20 @@ mod tests {
             called(),
         ];
         assert_eq!(called_ends(&seen), [(0, 2), (1, 3)].into());
+    }
+
+    #[test]
+    fn work_grows_linearly_with_the_number_of_equal_connections() {
+        let count = 2_000;
+        let dialed = (0..count).map(|_| end(true, &[1], &[10]));
+        let mut seen = Vec::from_iter(dialed.chain((0..count).map(|_| end(false, &[10], &[1]))));
+        // Its own message identifies a connection at any rank.
+        seen.insert(0, end(true, &[1, 2], &[10]));
+        seen.push(end(false, &[10], &[1, 2]));
+        assert!(possible_pairs(&seen).len() < 40 * count);
+        let pairs = called_ends(&seen);
+        assert_eq!((pairs.len(), pairs[&0]), (count + 1, 2 * count + 1));
+        assert!(pairs.values().skip(1).is_sorted());
     }
 
     #[test]

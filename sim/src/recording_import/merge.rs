@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use quorate_core::id::{NodeId, Peer};
 use quorate_core::node::{Action, Event};
 
+use super::RecordedBoot;
 use super::boot::ReplayedBoot;
 use super::clock::Timeline;
 use super::connections::{Connections, Matches};
@@ -37,7 +38,7 @@ pub(super) fn merge(
 fn broken_by_end(boots: &[ReplayedBoot], connections: &Connections) -> BTreeMap<End, usize> {
     let mut broken = BTreeMap::new();
     for (index, (boot, links)) in boots.iter().zip(connections).enumerate() {
-        if What::Ended(boot.info.tail).is_recorder_stop() {
+        if boot.info.runs_on {
             continue;
         }
         let mut open = links.clone();
@@ -158,9 +159,9 @@ impl Merge<'_> {
         }
         self.taken[index] = Some(self.taken[index].map_or(0, |taken| taken + 1));
         if self.taken[index] == Some(this.steps.len()) {
-            let ended = What::Ended(this.info.tail);
-            let runs_on = ended.is_recorder_stop();
-            self.record.noted(now_ns, Some(node), ended);
+            let RecordedBoot { tail, runs_on, .. } = this.info;
+            self.record
+                .noted(now_ns, Some(node), What::Ended { tail, runs_on });
             if !runs_on {
                 self.record.closed(&Vec::from_iter(links.values().copied()));
             }

@@ -105,8 +105,12 @@ impl ModelBuilder {
                 self.unrecorded.remove(&node);
                 Some("start")
             }
-            What::Crashed { .. } | What::Ended(Tail::Cut { .. }) => Some("crash"),
-            What::Stopped(_) | What::Ended(Tail::Ended(_)) => Some("stop"),
+            What::Crashed { .. }
+            | What::Ended {
+                tail: Tail::Cut { .. },
+                runs_on: false,
+            } => Some("crash"),
+            What::Stopped(_) | What::Ended { .. } => Some("stop"),
             What::Resumed => Some("resume"),
             What::FaultInjected(_) | What::Paused(_) | What::Healed | What::Violated(_) => None,
         };
@@ -481,7 +485,8 @@ mod tests {
         let sends = [(0, nack(1)), (1, nack(2))];
         step(&mut record, 1, 1, Input::Tick, &sends);
         step(&mut record, 2, 1, down(0), &[]);
-        record.noted(3_000, Some(NodeId(2)), What::Ended(Tail::Ended(End::Full)));
+        let (tail, runs_on) = (Tail::Ended(End::Full), true);
+        record.noted(3_000, Some(NodeId(2)), What::Ended { tail, runs_on });
         step(&mut record, 4, 1, Input::Tick, &sends[1..]);
         step(&mut record, 5, 1, down(1), &[]);
         let model = build_model(&record);
