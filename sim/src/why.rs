@@ -536,7 +536,7 @@ impl<'a> Explanation<'a> {
     }
 }
 
-/// Whether a later event certainly ends a fault that hit these nodes. A repair of single links may
+/// Whether a later event certainly ends a fault that hit these nodes. A repair of other links may
 /// not.
 fn is_ended_by(fault: &Fault, hit: &[NodeId], later: &What) -> bool {
     let What::FaultInjected(later) = later else {
@@ -545,6 +545,11 @@ fn is_ended_by(fault: &Fault, hit: &[NodeId], later: &What) -> bool {
     let is_mended = !hit.is_empty() && hit.iter().all(|it| later.hits.contains(it));
     match (fault, &later.scheduled.fault) {
         (Fault::Cut(_) | Fault::Partition(_), Fault::Partition(_)) => true,
+        (Fault::Cut(links), Fault::Heal(same)) | (Fault::Network(links, _), Fault::Calm(same))
+            if links == same && hit == later.hits =>
+        {
+            true
+        }
         (Fault::Cut(_) | Fault::Partition(_), Fault::Heal(links))
         | (Fault::Network(..), Fault::Calm(links)) => *links == NetworkLinks::default(),
         (Fault::Pause(_), Fault::Resume(_)) => hit == later.hits,
@@ -834,6 +839,13 @@ mod tests {
             );
             assert!(!text.contains("10.0.0.3:"), "{text}");
         }
+    }
+
+    #[test]
+    fn cut_that_was_healed_long_before_is_no_evidence() {
+        let events = "at 2s isolate n3\nat 2.2s heal n3\nat 6s crash n3";
+        let text = explained(events, 3, Fact::Dead, None);
+        assert!(text.contains("crash") && !text.contains("cut n3"), "{text}");
     }
 
     #[test]
