@@ -32,6 +32,11 @@ impl Draft {
         place: Place,
         clause: &mut Clause<'_>,
     ) -> Parsed<()> {
+        if let ("restart" | "resume", Some("all" | "everyone" | "voters" | "learners" | "zone")) =
+            (verb, clause.word())
+        {
+            self.with_groups.insert(place);
+        }
         let faults = self.faults(verb, clause)?;
         let lasts = self.duration(verb, &faults, clause)?;
         let known = if verb == "crash" { CRASH } else { "for" };

@@ -1,7 +1,7 @@
 //! Validates a parsed plan as a whole: impossible times, contradictions, and configurations that
 //! the nodes would reject.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Limits;
 use super::draft::Draft;
@@ -150,14 +150,16 @@ impl Draft {
     }
 
     /// A restart, a resume and a rejoin need an earlier crash, pause and leave of that node.
+    /// For a group of nodes, one of them is enough.
     fn check_restarts(&mut self) {
         let mut problems = Vec::new();
-        let mut absent = Vec::new();
+        let (mut absent, mut useful) = (Vec::new(), BTreeSet::new());
         let scheduled_faults = || self.scheduled_faults.iter().zip(&self.plan.faults);
         for ((place, at), scheduled) in scheduled_faults() {
             let repair = &scheduled.fault;
             let earlier = scheduled_faults().filter(|((_, it), _)| it.low <= at.high);
             let Some(n) = self.repaired_in_vain(repair, earlier.map(|(_, it)| &it.fault)) else {
+                useful.extend(self.with_groups.get(place).map(|it| (it, at.high)));
                 continue;
             };
             let what = if let Fault::Restart(..) = repair {
@@ -172,8 +174,12 @@ impl Draft {
                 absent.push(n);
                 continue;
             };
-            problems.push(place.conflict(what));
+            problems.push(((place, at.high), what));
         }
+        problems.retain(|(action, _)| !useful.contains(action));
+        let problems = problems
+            .into_iter()
+            .map(|((place, _), what)| place.conflict(what));
         self.problems.extend(problems);
         self.plan.absent.extend(absent);
     }

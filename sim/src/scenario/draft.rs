@@ -30,6 +30,8 @@ pub(super) struct Draft {
     pub(super) scheduled_faults: Vec<(Place, Drawn)>,
     /// The places of the faults whose nodes the seed draws.
     pub(super) with_drawn_nodes: BTreeSet<Place>,
+    /// The places of the actions that name a fixed group of nodes, such as `all`.
+    pub(super) with_groups: BTreeSet<Place>,
     /// The place of each expectation in `plan.expect`.
     pub(super) expects: Vec<Place>,
     /// The place of each setting in `plan.settings`.
@@ -53,6 +55,7 @@ impl Draft {
             last_event: Drawn::default(),
             scheduled_faults: Vec::new(),
             with_drawn_nodes: BTreeSet::new(),
+            with_groups: BTreeSet::new(),
             expects: Vec::new(),
             settings: Vec::new(),
             latest: Span::ZERO,

@@ -46,6 +46,39 @@ fn plan_round_trips_through_its_text() {
 }
 
 #[test]
+fn repair_of_a_group_needs_a_fault_of_only_one_of_its_nodes() {
+    assert_eq!(faults("at 5s pause random\nat 8s resume all").len(), 2);
+    assert_eq!(faults("at 5s crash n2\nat 8s restart voters").len(), 2);
+    refused("at 9s pause n1\nat 8s resume all", "2:", "never paused");
+    refused("at 5s pause n1\nat 8s resume n1 n2", "2:", "n2 was never");
+}
+
+fn verdicts(text: &str) -> Vec<bool> {
+    let plan = Plan::from_text("t", text).unwrap_or_else(|problems| panic!("{problems}"));
+    let report = des::record(&plan).0;
+    Vec::from_iter(report.expectations.iter().map(|it| it.met))
+}
+
+#[test]
+fn node_that_starts_a_moment_after_the_others_is_not_down() {
+    let text = "nodes 5\nexpect down n5 within 1s\nexpect running n5 for 1s\nend at 2s";
+    assert_eq!(verdicts(text), [false, true]);
+}
+
+#[test]
+fn wait_for_the_first_write_is_a_gap_only_if_it_lasts_until_the_deadline() {
+    let text = "nodes 3\nconfig raft.heartbeat_interval 1s\n\
+                expect gap <= 500ms until 15s\nexpect gap <= 500ms until 1.9s\nend at 20s";
+    assert_eq!(verdicts(text), [true, false]);
+}
+
+#[test]
+fn command_fails_when_its_node_crashes_before_it_answers() {
+    let text = "nodes 3\nat 2s ask n2 barrier; crash n2\nexpect refused \"no answer\"\nend at 3s";
+    assert_eq!(verdicts(text), [true]);
+}
+
+#[test]
 fn action_synonyms_parse_to_the_canonical_fault() {
     let parsed = |text: &str| faults(&format!("nodes 5\nzones a a b b c\n{text}"));
     let rows = [

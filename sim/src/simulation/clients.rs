@@ -185,6 +185,11 @@ impl Simulation {
         ended.max((lasts, until - lasts))
     }
 
+    /// Whether neither a write nor a fault has happened yet.
+    pub(super) fn awaits_first_write(&self) -> bool {
+        !self.had_fault && self.checkers.acknowledged_survive.count() == 0
+    }
+
     pub(super) fn on_client(&mut self, client: usize, turn: u64) {
         if self.is_closing() || self.clients.all[client].turn != turn {
             return;

@@ -141,7 +141,15 @@ impl Simulation {
                 evaluation(compare.holds(found, *number), found.to_string())
             }
             Claim::Gap(compare, span) => {
-                let (gap, from) = self.longest_gap();
+                // Until the deadline, the first write can still come, and end a wait that does
+                // not count.
+                let is_excused =
+                    self.awaits_first_write() && now < tracker.expectation.deadline().ns();
+                let (gap, from) = if is_excused {
+                    (0, 0)
+                } else {
+                    self.longest_gap()
+                };
                 let found = format!("{}, from {} on", format_ms(gap), format_ms(from));
                 evaluation(compare.holds(Span::from_ns(gap), *span), found)
             }
@@ -185,8 +193,11 @@ impl Simulation {
             Claim::Refused(why) => self.check_answers(since, Some(why)),
             Claim::Process(state, who) => {
                 let host = Host::index_of(self.id_of(tracker, *who).ok_or(NO_SUCH_NODE)?);
-                let runs = self.hosts[host].process.is_some();
-                let is = match self.hosts[host].condition {
+                let host = &self.hosts[host];
+                // The initial nodes start a few milliseconds apart.
+                let is_starting = host.boot == 0 && host.condition == Condition::Ready;
+                let runs = host.process.is_some() || is_starting;
+                let is = match host.condition {
                     _ if runs => Process::Running,
                     Condition::Halted => Process::Halted,
                     Condition::Corrupt => Process::Corrupt,

@@ -50,6 +50,7 @@ mod step_input;
 mod step_observer;
 mod traffic;
 
+use std::collections::BTreeMap;
 use std::hash::Hasher;
 use std::time::{Duration, Instant};
 
@@ -179,6 +180,8 @@ pub(crate) struct Simulation {
     unsettled_at: u64,
     /// The results of the plan's commands.
     answers: Vec<CommandResult>,
+    /// The host of each command without a result, by the index of its fault.
+    open_commands: BTreeMap<usize, usize>,
     hostile_peers: Vec<HostilePeer>,
     /// There is or was a hostile peer.
     had_hostile_peer: bool,
@@ -262,6 +265,7 @@ impl Simulation {
             history: History::default(),
             unsettled_at: 0,
             answers: Vec::new(),
+            open_commands: BTreeMap::new(),
             hostile_peers: Vec::new(),
             had_hostile_peer: false,
         };
@@ -348,7 +352,7 @@ impl Simulation {
             ProcessDue::Synced { sync } => self.on_synced(host, sync),
             ProcessDue::Stalled { sync } => self.on_stalled(host, sync),
             ProcessDue::Workload => self.on_workload_turn(host),
-            ProcessDue::ServiceWake => self.on_service_wake(host),
+            ProcessDue::ServiceWake => _ = self.on_service_wake(host),
             ProcessDue::Release { holder } => self.release_device(host, holder),
             ProcessDue::Drain { restart } => {
                 if self.drain(host, restart) {

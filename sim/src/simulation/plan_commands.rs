@@ -50,6 +50,7 @@ impl Simulation {
         if let Some(why) = self.refusal_of_host(index, asked) {
             return self.record_result(fault, Err(why));
         }
+        self.open_commands.insert(fault, index);
         if let NodeCommand::Grant(role, _, epoch) | NodeCommand::Release(role, epoch) = asked {
             let role = self.role_of(role);
             self.checkers.roles_stay.asked(&role);
@@ -317,7 +318,17 @@ impl Simulation {
         }
     }
 
+    /// Fails the commands that a process has not answered before its end.
+    pub(super) fn fail_open_commands(&mut self, index: usize) {
+        let open = self.open_commands.extract_if(.., |_, host| *host == index);
+        self.answers.extend(open.map(|(fault, _)| CommandResult {
+            asked_at: self.plan.faults[fault].at.ns(),
+            answer: Err("no answer: the process has ended".to_string()),
+        }));
+    }
+
     fn record_result(&mut self, fault: usize, answer: Result<(), String>) {
+        self.open_commands.remove(&fault);
         let Some(scheduled) = self.plan.faults.get(fault) else {
             return;
         };

@@ -259,6 +259,7 @@ impl Simulation {
             false => self.announce_process_end(process.node.view().me()),
         }
         self.break_relayed_by(host);
+        self.fail_open_commands(host);
         if let Some(after) = crash.restart {
             let at = self.now + after.ns();
             self.queue.push(at, Due::Restart { host, boot });

@@ -230,7 +230,7 @@ impl Simulation {
         }
     }
 
-    pub(super) fn on_service_wake(&mut self, index: usize) {
+    pub(super) fn on_service_wake(&mut self, index: usize) -> Option<()> {
         while let Some(input) = self.services_of(index).and_then(|it| it.inputs.pop_front()) {
             match input {
                 Input::Transactions(input) => self.step_transactions(index, input),
@@ -238,12 +238,17 @@ impl Simulation {
             };
         }
         let now = self.now;
-        let Some(services) = self.services_of(index).filter(|it| it.armed <= now) else {
-            return;
-        };
-        services.armed = NEVER;
-        self.step_transactions(index, transaction::Input::Tick);
-        self.step_sessions(index, sessions::Input::Tick);
+        self.services_of(index).filter(|it| it.armed <= now)?.armed = NEVER;
+        // As in the runtime, a machine gets no tick unless its own deadline asks for one.
+        let now = self.hosts[index].process.as_ref()?.clock.at(now);
+        let is_due = |deadline: Option<Deadline>| deadline.is_some_and(|due| due.at <= now);
+        if is_due(self.services_of(index)?.transactions.deadline()) {
+            self.step_transactions(index, transaction::Input::Tick);
+        }
+        if is_due(self.services_of(index)?.sessions.deadline()) {
+            self.step_sessions(index, sessions::Input::Tick);
+        }
+        self.arm_services(index)
     }
 
     /// Handles a message from the machines of another host.
