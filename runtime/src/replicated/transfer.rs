@@ -422,8 +422,8 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 ///
 /// # Errors
 /// [`Error::StateMissing`] when a member neither holds a state nor fetches it, when it cannot store
-/// it, when this node is the only voter and cannot send it, when no other voter is alive, or when
-/// there is no quorum. Also the errors of [`until_members_are_known`].
+/// it, when no voter can send it, when no other voter is alive, or when there is no quorum. Also
+/// the errors of [`until_members_are_known`].
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Result<(), Error> {
@@ -467,9 +467,10 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 // Without a quorum, no member can confirm that its state is current.
                 let is_late = now.since(since) >= APPLY_TIMEOUT
                     || now.since(since.max(quorum_seen_at)) >= context.leave_timeout;
-                let has_no_source =
-                    is_only_voter() && (!slot.is_open() || slot.halted.get().is_some());
-                let is_hopeless = if is_fetching { has_no_source } else { is_late };
+                let is_hopeless = match is_fetching {
+                    true => nobody_can_send(context, &slot).await,
+                    false => is_late,
+                };
                 if is_hopeless || holding == Holding::CannotStore {
                     let (name, node) = (slot.name.clone(), next.node);
                     return Err(Error::StateMissing { name, node });
@@ -485,6 +486,20 @@ pub(crate) async fn until_others_hold<S: Runtime>(
         Ok(())
     };
     context.tasks.until_stopped(held).await.unwrap_or(Ok(()))
+}
+
+/// Whether this node votes and cannot send its state, while all other voters lack that state.
+async fn nobody_can_send<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot) -> bool {
+    let (me, can_send) = (
+        context.name.node,
+        slot.is_open() && slot.halted.get().is_none(),
+    );
+    let view = context.published.view();
+    let Some(view) = view.filter(|it| !can_send && it.status.voters.contains(me)) else {
+        return false;
+    };
+    let ask = move |voter: Process| holds(context, voter, slot);
+    all_lack_state(me, &view.status.voters, &voters(context), ask).await
 }
 
 /// Waits while the only voter may have forgotten its learners in a restart. The leave would

@@ -2021,6 +2021,21 @@ async fn only_voter_does_not_wait_for_a_fetch_of_a_state_that_it_cannot_send() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn voter_does_not_wait_for_other_voters_to_fetch_a_state_that_it_cannot_send() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let ([one, two, three], _) = voters_with_one_copy(&cluster).await;
+    one.shutdown().await;
+    let _fetch = (open_large(&two).await, open_large(&three).await);
+    let one = cluster.started::<TokioRuntime>(1, 1).await;
+    let seeds = Vec::from_iter(two.local_addr());
+    one.join_cluster(seeds).await.expect("it joins");
+    members(&one, 3).await;
+    let left = with_timeout(&TokioRuntime::default(), "leave", one.leave()).await;
+    assert_matches!(left, Err(Error::StateMissing { .. }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_state_that_only_one_voter_has_opened_leaks_no_task_with_each_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
     let all = join_as_voters(three_unjoined(&TestCluster::new(directory.path())).await).await;
