@@ -90,7 +90,7 @@ fn kind(fault: &Fault) -> &'static str {
 #[must_use]
 pub fn tail_of(tail: Tail, runs_on: bool) -> String {
     let process = match runs_on {
-        true => "the process ran on",
+        true => "the process ran on for at least 1 s",
         false => "the process died or was still running",
     };
     match tail {

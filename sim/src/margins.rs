@@ -58,9 +58,15 @@ pub(crate) fn warnings(plan: &Plan) -> Vec<String> {
             "`expect {it}` is met immediately: write `for` if it must hold all the time"
         ));
     }
-    if let Some(it) = plan.expect.iter().find(|it| covers_no_time(plan, it)) {
+    if let Some(it) = plan.expect.iter().find(|it| covers_no_time(it)) {
         warnings.push(format!(
-            "`expect {it}` covers no time: add `within` or `for`, or write it on a line of its own"
+            "`expect {it}` covers no time: add `for`, or write it on a line of its own"
+        ));
+    } else if let Some(it) = plan.expect.iter().find(|it| precedes_its_event(plan, it)) {
+        warnings.push(format!(
+            "`expect {it}` sees the cluster before the events at {}: add `within` to see their \
+             effect",
+            it.since
         ));
     }
     let mut faults = plan.faults.iter().map(|it| &it.fault);
@@ -105,11 +111,16 @@ fn is_met_at_once(expectation: &Expectation) -> bool {
     is_negative && matches!(expectation.when, When::Within(_))
 }
 
-/// Whether an expectation ends at the moment of its event, and so misses what that event does.
-fn covers_no_time(plan: &Plan, expectation: &Expectation) -> bool {
-    let is_negative = matches!(expectation.claim, Claim::SameLeader | Claim::Never(..));
-    expectation.deadline() == expectation.since
-        && (is_negative || plan.faults.iter().any(|it| it.at == expectation.since))
+/// Whether an expectation says that nothing happens from its event until that same moment.
+fn covers_no_time(expectation: &Expectation) -> bool {
+    matches!(expectation.claim, Claim::SameLeader | Claim::Never(..))
+        && expectation.deadline() == expectation.since
+}
+
+/// Whether an expectation is written after an event, but evaluated just before it.
+fn precedes_its_event(plan: &Plan, expectation: &Expectation) -> bool {
+    let since = expectation.since;
+    expectation.deadline() == since && plan.faults.iter().any(|it| it.at == since)
 }
 
 fn hostile_voter(plan: &Plan) -> Option<String> {

@@ -427,10 +427,10 @@ fn run_warns_of_an_expectation_that_cannot_fail_and_of_a_hostile_voter() {
         let out = printed(&format!("expect {claim} within 5s"), &["--quiet"]);
         assert!(out.contains("is met immediately"), "{out}");
     }
-    for claim in ["same leader", "leader"] {
-        let out = printed(&format!("at 5s crash leader; expect {claim}"), &["--quiet"]);
-        assert!(out.contains("covers no time"), "{out}");
-    }
+    let out = printed("at 5s crash leader; expect same leader", &["--quiet"]);
+    assert!(out.contains("covers no time"), "{out}");
+    let out = printed("at 5s crash leader; expect leader", &["--quiet"]);
+    assert!(out.contains("before the events at 5s"), "{out}");
 }
 
 #[test]

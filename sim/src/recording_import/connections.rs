@@ -62,7 +62,7 @@ pub(super) fn pair(boots: &[ReplayedBoot]) -> (Connections, Matches) {
 }
 
 /// The boots whose processes ran on after their recordings broke off: another node has received
-/// their unrecorded messages for a second. A crash loses only those of the last moment.
+/// their unrecorded messages for at least 1 s. A killed process loses only its last 20 ms.
 pub(super) fn outliving(boots: &[ReplayedBoot], matches: &Matches) -> BTreeSet<Peer> {
     let mut outliving = BTreeSet::new();
     for (index, boot) in boots.iter().enumerate() {

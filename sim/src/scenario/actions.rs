@@ -2,6 +2,7 @@
 
 use super::clause::{Clause, Parsed};
 use super::draft::Draft;
+use super::nodes::{is_group, is_name};
 use super::problem::{Place, Problem};
 use super::values::{self, Drawn};
 use crate::plan::{
@@ -32,9 +33,12 @@ impl Draft {
         place: Place,
         clause: &mut Clause<'_>,
     ) -> Parsed<()> {
-        if let ("restart" | "resume", Some("all" | "everyone" | "voters" | "learners" | "zone")) =
-            (verb, clause.word())
-        {
+        let mut names = clause
+            .rest()
+            .iter()
+            .map(|it| it.text)
+            .filter(|it| is_name(it));
+        if matches!(verb, "restart" | "resume") && names.all(is_group) {
             self.with_groups.insert(place);
         }
         let faults = self.faults(verb, clause)?;

@@ -30,7 +30,7 @@ pub(super) struct Draft {
     pub(super) scheduled_faults: Vec<(Place, Drawn)>,
     /// The places of the faults whose nodes the seed draws.
     pub(super) with_drawn_nodes: BTreeSet<Place>,
-    /// The places of the actions that name a fixed group of nodes, such as `all`.
+    /// The places of the repairs that name only fixed groups of nodes, such as `all`.
     pub(super) with_groups: BTreeSet<Place>,
     /// The place of each expectation in `plan.expect`.
     pub(super) expects: Vec<Place>,

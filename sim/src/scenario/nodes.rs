@@ -21,6 +21,11 @@ pub(super) fn is_drawn(word: &str) -> bool {
     matches!(word, "random" | "minority" | "majority")
 }
 
+/// Whether a word begins a selector of a fixed group of nodes.
+pub(super) fn is_group(word: &str) -> bool {
+    matches!(word, "all" | "everyone" | "voters" | "learners" | "zone")
+}
+
 fn numbered(word: &str) -> Option<u64> {
     let digits = word.strip_prefix('n')?;
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());

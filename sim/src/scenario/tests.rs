@@ -49,6 +49,8 @@ fn plan_round_trips_through_its_text() {
 fn repair_of_a_group_needs_a_fault_of_only_one_of_its_nodes() {
     assert_eq!(faults("at 5s pause random\nat 8s resume all").len(), 2);
     assert_eq!(faults("at 5s crash n2\nat 8s restart voters").len(), 2);
+    let text = "voters 3\nat 5s pause n1\nat 8s resume voters n5";
+    refused(text, "3:", "n5 was never");
     refused("at 9s pause n1\nat 8s resume all", "2:", "never paused");
     refused("at 5s pause n1\nat 8s resume n1 n2", "2:", "n2 was never");
 }

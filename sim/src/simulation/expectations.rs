@@ -141,8 +141,7 @@ impl Simulation {
                 evaluation(compare.holds(found, *number), found.to_string())
             }
             Claim::Gap(compare, span) => {
-                // Until the deadline, the first write can still come, and end a wait that does
-                // not count.
+                // The wait for the first write counts only if it is still open at the deadline.
                 let is_excused =
                     self.awaits_first_write() && now < tracker.expectation.deadline().ns();
                 let (gap, from) = if is_excused {
