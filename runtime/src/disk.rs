@@ -481,13 +481,15 @@ impl Drop for Files {
 
 impl Files {
     fn open(directory: PathBuf) -> io::Result<Files> {
-        let is_new_directory = !directory.exists();
-        if is_new_directory && let Ok(target) = directory.read_link() {
+        let missing = Vec::from_iter(directory.ancestors().take_while(|it| !it.exists()));
+        if !missing.is_empty()
+            && let Ok(target) = directory.read_link()
+        {
             let text = format!("it is a link to {}, which is missing", target.display());
             return Err(io::Error::other(text));
         }
         private::create_directory(&directory)?;
-        if is_new_directory && let Some(parent) = directory.parent() {
+        for parent in missing.into_iter().filter_map(Path::parent) {
             sync(open_directory(parent)?.as_ref())?;
         }
         let lock = options().open(directory.join(LOCK_FILE));
