@@ -89,6 +89,22 @@ async fn recover_accepts_a_majority_that_missed_the_promotion_of_its_best_node()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn recover_reports_a_log_that_ends_within_a_record() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [one, ..] = stopped_cluster(directory.path(), "prod").await;
+    let plan = || quorate("recover", &[&one]).expect("a plan");
+    assert!(!plan().contains("torn"));
+    let files = std::fs::read_dir(one.join("data")).expect("it has run");
+    let files = files.map(|it| it.expect("a file").path());
+    let segments = files.filter(|it| it.extension().is_some_and(|it| it == "wal"));
+    let last = segments.max().expect("a segment");
+    let mut bytes = std::fs::read(&last).expect("it is readable");
+    bytes.extend([1; 10]);
+    std::fs::write(last, bytes).expect("it is writable");
+    assert!(plan().contains("torn bytes"), "{}", plan());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn recover_refuses_directories_of_different_clusters_bootstraps_or_generations() {
     let directory = tempfile::tempdir().expect("a directory");
     let [one, two, _] = stopped_cluster(directory.path(), "prod").await;

@@ -5,7 +5,8 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_core::durable::backup::Backup;
-use quorate_core::durable::{Durable, recovery};
+use quorate_core::durable::recovery;
+use quorate_core::durable::segments::Loaded;
 use quorate_core::id::{BootstrapId, ClusterId, Generation, LogIndex, Lsn, NodeId, Term};
 use quorate_core::voters::Voters;
 
@@ -34,6 +35,9 @@ pub struct Survivor {
     /// Whether the node is configured as a witness. The log does not record that. Of two survivors
     /// with equal [`progress`](Self::progress), recover the one that is not a witness.
     pub is_witness: bool,
+    /// The bytes after its last intact record, which a recovery cuts off. After a crash they were
+    /// never acknowledged. In an incomplete copy they may have been.
+    pub torn: usize,
 }
 
 impl Survivor {
@@ -75,13 +79,13 @@ impl StoppedNode {
     /// Reads the log, and changes nothing.
     pub(crate) async fn examine(mut self) -> Result<Survivor, DiskError> {
         let loaded = disk::read(self.log.as_mut(), &self.name).await?;
-        self.survivor(&loaded.durable)
+        self.survivor(&loaded)
     }
 
     /// Makes the node the only voter of a new generation, with everything that its log holds.
     pub(crate) async fn recover(mut self) -> Result<Survivor, DiskError> {
         let loaded = disk::recover(self.log.as_mut(), &self.name).await?;
-        let survivor = self.survivor(&loaded.durable)?;
+        let survivor = self.survivor(&loaded)?;
         let generation = next_generation(survivor.generation, SystemTime::now());
         let writes = recovery::recover(&loaded, self.name.node, generation);
         disk::write(self.log.as_mut(), writes).await?;
@@ -108,7 +112,8 @@ impl StoppedNode {
         disk::write(log, writes).await
     }
 
-    fn survivor(&self, durable: &Durable) -> Result<Survivor, DiskError> {
+    fn survivor(&self, loaded: &Loaded) -> Result<Survivor, DiskError> {
+        let durable = &loaded.durable;
         if self.last_boot.outdates(durable) {
             let file = self.last_boot.file.clone();
             return Err(DiskError::Outdated { file });
@@ -131,6 +136,7 @@ impl StoppedNode {
             index,
             voters: raft.voters(),
             is_witness: self.is_witness,
+            torn: loaded.torn,
         })
     }
 }

@@ -198,9 +198,20 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
     }
     for survivor in survivors {
         let Survivor {
-            node, index, term, ..
+            node,
+            index,
+            term,
+            torn,
+            ..
         } = survivor;
         writeln!(text, "{node}: the last entry is {index}, of term {term}")?;
+        if *torn > 0 {
+            writeln!(
+                text,
+                "{node}: the log ends in {torn} torn bytes, as after a crash. If this directory is \
+                 a copy, compare it with the original: it may lack acknowledged entries."
+            )?;
+        }
     }
     let missing: BTreeSet<NodeId> = best.voters.iter().filter(|it| !here.contains(it)).collect();
     let missing_decide = could_decide(&best.voters, &missing);
