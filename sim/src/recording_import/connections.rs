@@ -135,7 +135,8 @@ fn called_ends(seen: &[LocalEnd]) -> BTreeMap<usize, usize> {
 /// The dialling and accepting ends that share a message. A node that is rejected for a day makes
 /// thousands of equal connections, so only ends of about the same rank among them can be a pair.
 fn possible_pairs(seen: &[LocalEnd]) -> BTreeSet<(usize, usize)> {
-    let mut by_boots: BTreeMap<(Peer, Peer), Vec<(u64, bool, usize)>> = BTreeMap::new();
+    // For each dialler and acceptor: the digest and direction of a message, and an end that has it.
+    let mut by_boots: BTreeMap<(Peer, Peer), Vec<_>> = BTreeMap::new();
     for (place, end) in seen.iter().enumerate() {
         let (boots, there, back) = match end.is_dialed {
             true => ((end.from, end.to), &end.sent, &end.received),
