@@ -402,7 +402,7 @@ pub enum Error {
     /// This node cannot leave, because another member lacks one of its replicated states on disk
     /// and is not fetching it or cannot store it, or because no other voter is alive to confirm
     /// that it has the state. Without a quorum, no member can confirm that either. This is also the
-    /// result if no other voter has the state, and here it has halted or is not open.
+    /// result if no other voter has the state, and this node's copy has halted or is not open.
     #[error("this node cannot leave: {node} may lack the replicated state `{name}`")]
     StateMissing {
         /// The name of the replicated state.

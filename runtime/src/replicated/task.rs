@@ -232,7 +232,7 @@ impl<M: StateMachine> Task<M> {
                 missing,
             } = results;
             if let Some(reason) = &halted {
-                // Not on a blocking thread, where a panic of the log would not halt the node.
+                // On a blocking thread, a panic of the log subscriber would not halt the node.
                 tracing::error!(state = %self.slot.name, %reason, "a replicated state has halted");
             }
             for (sent, is_committed) in ended {

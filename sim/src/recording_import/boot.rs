@@ -73,7 +73,7 @@ impl ReplayedBoot {
             Err(message) => {
                 let panic = describe_panic(&replay, &message);
                 let diverged = |error| broken(error, Some(format!("\n    {panic}")));
-                // A recording does not show whether the node panicked between two steps.
+                // Only a panic within a step can be compared with the recording.
                 if (replay.last()).is_some_and(|it| it.number > steps.len() as u64) {
                     replay.end_after_panic().map_err(diverged)?;
                 }
