@@ -1,10 +1,11 @@
 //! [`Client`]: a connection to a cluster for operators and clients, which are not members.
 
+mod addresses;
+
 use std::fmt;
 use std::iter::repeat_n;
 use std::mem::DropGuard;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -23,7 +24,9 @@ use quorate_core::time::Time;
 use quorate_core::transport::{Config as TransportConfig, Priority};
 use quorate_core::wire::codec;
 
+use self::addresses::Addresses;
 use crate::access::Access;
+use crate::discovery::lookup::{Found, LOOKUP_TIMEOUT, Lookup};
 use crate::error::Error;
 use crate::event::{ClusterEvent, EventBus};
 use crate::handle::Applied;
@@ -68,8 +71,8 @@ const HEAD_START_DIVISOR: u32 = 10;
 ///
 /// A node that is cut off or removed still answers, but commits no proposal and confirms no read.
 /// When such calls have not succeeded for `transport.idle_timeout`, the next one first asks whether
-/// the node has a quorum. If not, a client with several addresses breaks the connection itself,
-/// and other calls under way fail. This check can add `idle_timeout` to the timeout of a call.
+/// the node has a quorum. If not, a client with names or several addresses breaks the connection
+/// itself, and other calls under way fail. This check can add `idle_timeout` to the timeout of a call.
 ///
 /// If the identity comes from [`Identity::load`] and was not restricted in code, each new
 /// connection uses the files as they are then, so a renewed certificate needs no restart.
@@ -79,12 +82,7 @@ pub struct Client<S: Runtime> {
 
 struct Inner<S: Runtime> {
     context: Arc<NodeContext<S>>,
-    /// The addresses that the host has named.
-    configured: Arc<[SocketAddr]>,
-    /// The configured addresses and those of leaders, in the order in which to try them.
-    addresses: Vec<SocketAddr>,
-    /// The position in `addresses` of the connection or the last dial, counted from 1; 0 at first.
-    last: Arc<AtomicUsize>,
+    addresses: Arc<Mutex<Addresses>>,
     /// The connection attempt that all calls share. A node starts a new session for each
     /// connection, so a client must not open two.
     connecting: SingleFlight<(), Result<Arc<Peer>, Error>>,
@@ -114,7 +112,7 @@ impl<S: Runtime> Clone for Client<S> {
 impl<S: Runtime> fmt::Debug for Client<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Client")
-            .field("addresses", &self.inner.addresses)
+            .field("addresses", &self.addresses().all)
             .finish_non_exhaustive()
     }
 }
@@ -145,6 +143,39 @@ impl<S: Runtime> Client<S> {
         addresses: impl IntoIterator<Item = SocketAddr>,
         transport: TransportConfig,
     ) -> Result<Self, Error> {
+        Self::open(identity, Addresses::fixed(addresses), transport).await
+    }
+
+    /// Like [`connect_with`](Self::connect_with), but for names such as `"db.example.org:7000"`.
+    /// The client resolves them again for each new connection, so it follows nodes that move. If
+    /// that fails, or takes over a tenth of `transport.idle_timeout`, it uses the addresses that it
+    /// had. Dropping the future leaves no connection.
+    ///
+    /// # Errors
+    /// [`Error::Unresolved`] when no name has an address within 10 s, or as
+    /// [`connect_with`](Self::connect_with).
+    pub async fn connect_by_name(
+        identity: &Identity,
+        names: impl IntoIterator<Item: ToSocketAddrs + fmt::Debug + Send + Sync + 'static>,
+        transport: TransportConfig,
+    ) -> Result<Self, Error> {
+        let names = Vec::from_iter(names);
+        let shown = format!("{names:?}");
+        let lookup = Lookup::new(move || resolve(&names));
+        let found = lookup.run(&S::default(), LOOKUP_TIMEOUT).await;
+        let mut addresses = Addresses::fixed(found.map_err(|error| Error::Unresolved {
+            names: shown,
+            reason: error.to_string(),
+        })?);
+        addresses.lookup = Some(Arc::new(lookup));
+        Self::open(identity, addresses, transport).await
+    }
+
+    async fn open(
+        identity: &Identity,
+        addresses: Addresses,
+        transport: TransportConfig,
+    ) -> Result<Self, Error> {
         if identity.node().is_some() {
             let reason = format!(
                 "{} is a node; operators and clients have certificates of their own, which \
@@ -153,10 +184,9 @@ impl<S: Runtime> Client<S> {
             );
             return Err(Error::Forbidden { reason });
         }
-        let addresses: Vec<SocketAddr> = addresses.into_iter().collect();
         let settings = Settings::new(identity, tls::provider()).map_err(|error| {
             let reason = PeerRefusal::of_tls(&error);
-            let tried = addresses.iter().map(|at| (*at, Some(reason.clone())));
+            let tried = addresses.all.iter().map(|at| (*at, Some(reason.clone())));
             let tried = tried.collect();
             Error::NotConnected { tried }
         })?;
@@ -167,8 +197,7 @@ impl<S: Runtime> Client<S> {
         // A client sends no appends, so their size must not rule out a transport.
         config.raft.bytes_per_append_max = 1024;
         config.validate()?;
-        let (runtime, configured) = (S::default(), addresses.as_slice().into());
-        let client = Client::new(runtime, settings, cluster, configured, addresses, transport);
+        let client = Client::new(S::default(), settings, cluster, addresses, transport);
         client.connected().await?;
         Ok(client)
     }
@@ -177,8 +206,7 @@ impl<S: Runtime> Client<S> {
         runtime: S,
         settings: Settings,
         cluster: ClusterId,
-        configured: Arc<[SocketAddr]>,
-        addresses: Vec<SocketAddr>,
+        addresses: Addresses,
         transport: TransportConfig,
     ) -> Self {
         let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
@@ -211,9 +239,7 @@ impl<S: Runtime> Client<S> {
             .spawn(register_connections(context.clone(), driver_events));
         let inner = Inner {
             context,
-            configured,
-            addresses,
-            last: Arc::default(),
+            addresses: Arc::new(Mutex::new(addresses)),
             connecting: SingleFlight::new(),
             waiting_since: Mutex::default(),
             host: Mutex::new(HostConnection {
@@ -265,8 +291,11 @@ impl<S: Runtime> Client<S> {
     }
 
     fn host(&self) -> MutexGuard<'_, HostConnection<S>> {
-        let host = self.inner.host.lock();
-        host.unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner.host)
+    }
+
+    fn addresses(&self) -> MutexGuard<'_, Addresses> {
+        lock(&self.inner.addresses)
     }
 
     /// Returns the client whose connection carries requests and messages.
@@ -432,7 +461,8 @@ impl<S: Runtime> Client<S> {
                 | Command::ConfirmRead
                 | Command::Backup { offset: 0 }
         );
-        if !needs_quorum || self.address_count() == 1 {
+        let has_no_other = |it: &Addresses| it.all.len() == 1 && it.lookup.is_none();
+        if !needs_quorum || has_no_other(&self.addresses()) {
             return self.ask_node(command).await;
         }
         // Check before the command: a caller that times out drops this future before its end.
@@ -449,8 +479,7 @@ impl<S: Runtime> Client<S> {
     }
 
     fn waiting_since(&self) -> MutexGuard<'_, Option<Time>> {
-        let since = self.inner.waiting_since.lock();
-        since.unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner.waiting_since)
     }
 
     /// Breaks the connection if the node has no quorum. Overload alone does not break it.
@@ -508,20 +537,20 @@ impl<S: Runtime> Client<S> {
         let Some(leader) = members.iter().find(|it| Some(it.node) == leader) else {
             return Ok((self.clone(), term));
         };
+        let mut addresses = self.addresses().clone();
         // Former leaders may have moved, and each dead address costs a timeout.
-        let is_current = |address: &SocketAddr| {
+        addresses.all.retain(|address| {
             let mut live = members.iter().filter(|it| it.state.is_live());
-            self.inner.configured.contains(address) || live.any(|it| it.address == *address)
-        };
-        let leader = leader.address;
-        let others = self.inner.addresses.iter().copied();
-        let others = others.filter(|address| *address != leader && is_current(address));
-        let addresses = [leader].into_iter().chain(others);
-        Ok((self.with_addresses(addresses.collect()), term))
+            *address != leader.address
+                && (addresses.configured.contains(address) || live.any(|it| it.address == *address))
+        });
+        addresses.all.insert(0, leader.address);
+        addresses.last = 0;
+        Ok((self.with_addresses(addresses), term))
     }
 
     pub(crate) fn address_count(&self) -> usize {
-        self.inner.addresses.len()
+        self.addresses().all.len()
     }
 
     pub(crate) fn is_same(&self, other: &Self) -> bool {
@@ -535,39 +564,30 @@ impl<S: Runtime> Client<S> {
 
     /// The address of the connection or the last dial, or the first address if there was none.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        let last = self.inner.last.load(Ordering::Relaxed);
-        self.inner.addresses.get(last.saturating_sub(1)).copied()
+        let addresses = self.addresses();
+        addresses.all.get(addresses.last.saturating_sub(1)).copied()
     }
 
     /// Returns a client that tries the same addresses, starting after [`address`](Self::address).
     pub(crate) fn of_next_node(&self) -> Self {
-        let mut addresses = self.inner.addresses.clone();
-        let last = self.inner.last.load(Ordering::Relaxed);
-        let step = addresses.len().min(last.max(1));
-        addresses.rotate_left(step);
+        let mut addresses = self.addresses().clone();
+        addresses.rotate(addresses.last.max(1));
         self.with_addresses(addresses)
     }
 
     /// Returns a client with the same identity, settings and clock for other addresses.
-    fn with_addresses(&self, addresses: Vec<SocketAddr>) -> Self {
+    fn with_addresses(&self, addresses: Addresses) -> Self {
         let context = &self.inner.context;
         let (runtime, cluster) = (context.runtime.clone(), context.name.cluster.clone());
-        let transport = context.transport.clone();
-        Client::new(
-            runtime,
-            context.access.settings(),
-            cluster,
-            self.inner.configured.clone(),
-            addresses,
-            transport,
-        )
+        let (settings, transport) = (context.access.settings(), context.transport.clone());
+        Client::new(runtime, settings, cluster, addresses, transport)
     }
 
     /// Returns a client with the same identity for the member `node`.
     async fn connected_to(&self, node: NodeId) -> Result<Self, Error> {
         let members = self.members().await?;
         let addresses = members.iter().filter(|member| member.node == node);
-        let addresses = addresses.map(|member| member.address).collect();
+        let addresses = Addresses::fixed(addresses.map(|member| member.address));
         Ok(self.with_addresses(addresses))
     }
 
@@ -601,8 +621,7 @@ impl<S: Runtime> Client<S> {
                 timeout,
             },
             None => {
-                let tried = self.inner.addresses.iter().map(|at| (*at, None));
-                let tried = tried.collect();
+                let tried = self.addresses().all.iter().map(|at| (*at, None)).collect();
                 Error::NotConnected { tried }
             }
         };
@@ -620,22 +639,36 @@ impl<S: Runtime> Client<S> {
         }
         let attempt = self.inner.connecting.join((), |completer| {
             let (shared, addresses) = (context.clone(), self.inner.addresses.clone());
-            let last = self.inner.last.clone();
             // In its own task, so a cancelled call leaves no half-open connection to the next call.
             context.tasks.spawn(async move {
-                completer.complete(connect(&shared, &addresses, &last).await);
+                completer.complete(connect(&shared, &addresses).await);
             });
         });
         attempt.result().await.unwrap_or(Err(Error::Stopped))
     }
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns the addresses of all names that resolve. Fails only if that gives none. Blocks.
+fn resolve(names: &[impl ToSocketAddrs]) -> Found {
+    let (mut found, mut failure) = (Vec::new(), None);
+    for name in names {
+        match name.to_socket_addrs() {
+            Ok(addresses) => found.extend(addresses),
+            Err(error) => failure = Some(error),
+        }
+    }
+    failure.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+}
+
 /// Races the TLS handshakes with the addresses, each with a head start over the next. Only one
 /// connection at a time proceeds to its hello, which begins a session.
 async fn connect<S: Runtime>(
     context: &Arc<NodeContext<S>>,
-    addresses: &[SocketAddr],
-    last: &AtomicUsize,
+    addresses: &Mutex<Addresses>,
 ) -> Result<Arc<Peer>, Error> {
     if let Some(peer) = context.directory.any_connected() {
         return Ok(peer);
@@ -643,28 +676,36 @@ async fn connect<S: Runtime>(
     if let Err(error) = reload_identity(context).await {
         tracing::warn!(%error, "cannot reload the client's identity: the last one stays");
     }
+    let head_start = context.transport.idle_timeout / HEAD_START_DIVISOR;
+    let lookup = lock(addresses).lookup.clone();
+    if let Some(lookup) = lookup {
+        match lookup.run(&context.runtime, head_start).await {
+            Ok(found) => lock(addresses).update(found),
+            Err(error) => tracing::debug!(%error, "the client keeps the addresses of its names"),
+        }
+    }
     let mut events = context.event_bus.subscribe();
+    let Addresses { all, last, .. } = lock(addresses).clone();
+    let count = all.len();
     // The node of the last connection comes last, because it may hang.
-    let all = addresses.iter().copied().zip(1..).cycle();
-    let all = all.skip(last.load(Ordering::Relaxed)).take(addresses.len());
+    let all = all.iter().copied().zip(1..).cycle().skip(last).take(count);
     let (finished, handshakes) = async_channel::unbounded();
     // The channel closes when the last handshake has ended.
-    let mut dials = all.clone().zip(repeat_n(finished, addresses.len()));
+    let mut dials = all.clone().zip(repeat_n(finished, count));
     loop {
         if handshakes.is_empty()
             && let Some(((address, place), finished)) = dials.next()
         {
-            last.store(place, Ordering::Relaxed);
+            lock(addresses).last = place;
             let shared = context.clone();
             context.tasks.spawn(async move {
                 let dial = connecting::dial_and_authenticate(&shared, address, None, false);
                 let _another_was_first = finished.try_send((place, dial.await));
             });
         }
-        let head_start = context.transport.idle_timeout / HEAD_START_DIVISOR;
         match context.runtime.within(head_start, handshakes.recv()).await {
             Some(Ok((place, Some(authenticated)))) => {
-                last.store(place, Ordering::Relaxed);
+                lock(addresses).last = place;
                 if let Some(peer) = exchange_hellos(context, authenticated).await {
                     return Ok(peer);
                 }

@@ -12,6 +12,7 @@
 
 mod announcement;
 pub(crate) mod known_members;
+pub(crate) mod lookup;
 mod multicast;
 mod names;
 pub(crate) mod own_address;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 
 use quorate_core::seed::{Seed, Stream};
 
+use self::lookup::Lookup;
 use self::sources::{Discovery, Resolver};
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
@@ -59,15 +61,16 @@ pub(crate) fn launch<S: Runtime>(
     let refresh = discovery.refresh;
     for (number, name) in (1..).zip(discovery.seeds) {
         let random = seed.part(u64::from(number)).stream(Stream::Discovery);
-        let lookup = names::Lookup {
+        let (resolver, asked) = (resolver.clone(), name.clone());
+        let watcher = names::Watcher {
             context: context.clone(),
-            resolver: resolver.clone(),
+            lookup: Lookup::new(move || resolver(asked.host(), asked.port())),
             source: number,
             name,
             refresh,
             listens_on,
         };
-        context.tasks.spawn(lookup.run(random));
+        context.tasks.spawn(watcher.run(random));
     }
     if let Some(file) = known_members {
         context

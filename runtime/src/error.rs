@@ -344,6 +344,14 @@ pub enum Error {
         /// Each address tried, with the reason for the refusal if a node answered there.
         tried: Vec<(SocketAddr, Option<PeerRefusal>)>,
     },
+    /// None of the names of a new client has an address.
+    #[error("cannot resolve {names}: {reason}")]
+    Unresolved {
+        /// The names, as `Debug` shows them.
+        names: String,
+        /// The error of the resolver.
+        reason: String,
+    },
     /// The settings of a client are wrong; all problems are listed.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -485,6 +493,7 @@ impl Error {
             | Error::PeerBusy { .. }
             | Error::Forbidden { .. }
             | Error::NotConnected { .. }
+            | Error::Unresolved { .. }
             | Error::Config(_)
             | Error::Name(_)
             | Error::Exclusive { .. }

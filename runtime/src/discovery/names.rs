@@ -1,18 +1,16 @@
 //! Resolves a seed name periodically.
 
 use std::io;
-use std::iter;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
-use async_channel::{Receiver, Sender};
 use quorate_core::seed::Random;
 
+use super::lookup::{Found, LOOKUP_TIMEOUT, Lookup};
 use super::own_address::is_own;
 use super::report::report_addresses;
-use super::sources::{Resolver, SeedName};
+use super::sources::SeedName;
 use crate::event::ClusterEvent;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
@@ -22,32 +20,24 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Addresses taken from one answer.
 const ADDRESSES_MAX: usize = 256;
-/// A lookup counts as failed after this time. If it answers later, the next attempt uses that.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Lookups of one name that run at a time. Each one that hangs keeps its thread.
-const LOOKUPS_MAX: usize = 4;
-
-type Found = io::Result<Vec<SocketAddr>>;
 
 /// One name, and what is needed to resolve it.
-pub(super) struct Lookup<S: Runtime> {
+pub(super) struct Watcher<S: Runtime> {
     pub(super) context: Arc<NodeContext<S>>,
-    pub(super) resolver: Resolver,
+    pub(super) lookup: Lookup,
     pub(super) source: u32,
     pub(super) name: SeedName,
     pub(super) refresh: Duration,
     pub(super) listens_on: SocketAddr,
 }
 
-impl<S: Runtime> Lookup<S> {
+impl<S: Runtime> Watcher<S> {
     /// Resolves the name until the node stops.
     pub(super) async fn run(self, mut random: Random) {
         let mut failures = 0;
         let mut known = None;
-        let (answer, answers) = async_channel::unbounded();
         loop {
-            let resolved = self.resolve(&answer, &answers);
-            match self.context.tasks.until_stopped(resolved).await {
+            match self.context.tasks.until_stopped(self.resolve()).await {
                 None => return,
                 Some(Ok(found)) => {
                     failures = 0;
@@ -76,33 +66,14 @@ impl<S: Runtime> Lookup<S> {
         }
     }
 
-    async fn resolve(&self, answer: &Sender<Found>, answers: &Receiver<Found>) -> Found {
-        let running = answer.sender_count() - 1;
-        // A lookup that has failed late was already counted, as a timeout.
-        let late = iter::from_fn(|| answers.try_recv().ok());
-        if let Some(found) = late.filter(Result::is_ok).last() {
-            let _cannot_be_full = answer.try_send(found);
-        } else if running < LOOKUPS_MAX {
-            let (resolver, name) = (self.resolver.clone(), self.name.clone());
-            let answer = answer.clone();
-            // A lookup cannot be cancelled, and tokio waits for its blocking work at shutdown.
-            let work = move || answer.try_send(resolver(name.host(), name.port()));
-            thread::Builder::new()
-                .name("quorate-dns".into())
-                .spawn(work)?;
-        }
-        let runtime = &self.context.runtime;
-        let Some(Ok(found)) = runtime.within(LOOKUP_TIMEOUT, answers.recv()).await else {
-            let reason = format!("the resolver has not answered within {LOOKUP_TIMEOUT:?}");
-            return Err(io::Error::new(io::ErrorKind::TimedOut, reason));
-        };
-        let mut found = found?;
+    async fn resolve(&self) -> Found {
+        let mut found = self
+            .lookup
+            .run(&self.context.runtime, LOOKUP_TIMEOUT)
+            .await?;
         // DNS servers rotate their answers, so ignore the order.
         found.sort_unstable();
         found.dedup();
-        if found.is_empty() {
-            return Err(io::Error::other("the name has no address"));
-        }
         if found.len() > ADDRESSES_MAX {
             let (name, count) = (&self.name, found.len());
             tracing::warn!(%name, count, "a seed has more addresses than are tried");

@@ -1,0 +1,61 @@
+//! Resolves a name on a thread of its own, with a timeout.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{io, iter, thread};
+
+use async_channel::{Receiver, Sender};
+
+use crate::runtime::Runtime;
+
+/// A lookup counts as failed after this time.
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Lookups of one name that run at a time. Each one that hangs keeps its thread.
+const LOOKUPS_MAX: usize = 4;
+
+pub(crate) type Found = io::Result<Vec<SocketAddr>>;
+
+pub(crate) struct Lookup {
+    resolve: Arc<dyn Fn() -> Found + Send + Sync>,
+    answer: Sender<Found>,
+    answers: Receiver<Found>,
+}
+
+impl Lookup {
+    /// `resolve` may block.
+    pub(crate) fn new(resolve: impl Fn() -> Found + Send + Sync + 'static) -> Lookup {
+        let (answer, answers) = async_channel::unbounded();
+        Lookup {
+            resolve: Arc::new(resolve),
+            answer,
+            answers,
+        }
+    }
+
+    /// Returns at least one address. If the answer comes after `limit`, the next call uses it.
+    pub(crate) async fn run<S: Runtime>(&self, runtime: &S, limit: Duration) -> Found {
+        let running = self.answer.sender_count() - 1;
+        // A lookup that has failed late was already counted, as a timeout.
+        let late = iter::from_fn(|| self.answers.try_recv().ok());
+        if let Some(found) = late.filter(Result::is_ok).last() {
+            let _cannot_be_full = self.answer.try_send(found);
+        } else if running < LOOKUPS_MAX {
+            let (resolve, answer) = (self.resolve.clone(), self.answer.clone());
+            // A lookup cannot be cancelled, and tokio waits for its blocking work at shutdown.
+            thread::Builder::new()
+                .name("quorate-dns".into())
+                .spawn(move || answer.try_send(resolve()))?;
+        }
+        match runtime.within(limit, self.answers.recv()).await {
+            Some(Ok(Ok(found))) if found.is_empty() => {
+                Err(io::Error::other("the name has no address"))
+            }
+            Some(Ok(found)) => found,
+            Some(Err(_)) | None => {
+                let reason = format!("the resolver has not answered within {limit:?}");
+                Err(io::Error::new(io::ErrorKind::TimedOut, reason))
+            }
+        }
+    }
+}
