@@ -1,11 +1,12 @@
 //! Who may connect to this node, and what an operator or a client may do.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::RwLockWriteGuard;
 
 use crate::holder::Holder;
 use crate::link::external::{Authorizer, Operation};
 use crate::peer_refusal::PeerRefusal;
+use crate::sync::RwLock;
 use crate::tls::Settings;
 
 /// The TLS settings, which change when certificates are reloaded, and the host's authorizer.
@@ -25,23 +26,18 @@ impl Access {
 
     /// Drops the host's authorizer. It may hold a handle, and would then keep itself alive.
     pub(crate) fn close(&self) {
-        let host = (self.authorizer.write().ok()).and_then(|mut it| it.take());
+        let host = self.authorizer.write().take();
         let _panicked = catch_unwind(AssertUnwindSafe(|| drop(host)));
     }
 
     /// The TLS settings in force.
     pub(crate) fn settings(&self) -> Settings {
-        self.settings
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.settings.read().clone()
     }
 
     /// Locks the TLS settings to change them for new connections.
     pub(crate) fn settings_mut(&self) -> RwLockWriteGuard<'_, Settings> {
-        self.settings
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.settings.write()
     }
 
     /// Whether an operator or a client may do something: the table of rights must allow it, and
@@ -52,7 +48,7 @@ impl Access {
         operation: Operation<'_>,
     ) -> Result<(), PeerRefusal> {
         let (kind, right) = (holder.kind(), operation.right());
-        let host = self.authorizer.read().ok().and_then(|it| it.clone());
+        let host = self.authorizer.read().clone();
         let ask_host = AssertUnwindSafe(|| host.is_some_and(|it| it(holder, operation)));
         let withheld_by = if !right.is_granted_to(kind) {
             None

@@ -6,7 +6,7 @@ use std::fmt;
 use std::iter::repeat_n;
 use std::mem::DropGuard;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use async_channel::Receiver;
@@ -43,6 +43,7 @@ use crate::peer_refusal::PeerRefusal;
 use crate::runtime::Runtime;
 use crate::services::Services;
 use crate::single_flight::SingleFlight;
+use crate::sync::Mutex;
 use crate::tls::{self, Settings};
 use crate::yielding::yield_on_error;
 
@@ -291,11 +292,11 @@ impl<S: Runtime> Client<S> {
     }
 
     fn host(&self) -> MutexGuard<'_, HostConnection<S>> {
-        lock(&self.inner.host)
+        self.inner.host.lock()
     }
 
     fn addresses(&self) -> MutexGuard<'_, Addresses> {
-        lock(&self.inner.addresses)
+        self.inner.addresses.lock()
     }
 
     /// Returns the client whose connection carries requests and messages.
@@ -479,7 +480,7 @@ impl<S: Runtime> Client<S> {
     }
 
     fn waiting_since(&self) -> MutexGuard<'_, Option<Time>> {
-        lock(&self.inner.waiting_since)
+        self.inner.waiting_since.lock()
     }
 
     /// Breaks the connection if the node has no quorum. Overload alone does not break it.
@@ -648,10 +649,6 @@ impl<S: Runtime> Client<S> {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Returns the addresses of all names that resolve. Fails only if that gives none. Blocks.
 fn resolve(names: &[impl ToSocketAddrs]) -> Found {
     let (mut found, mut failure) = (Vec::new(), None);
@@ -677,15 +674,15 @@ async fn connect<S: Runtime>(
         tracing::warn!(%error, "cannot reload the client's identity: the last one stays");
     }
     let head_start = context.transport.idle_timeout / HEAD_START_DIVISOR;
-    let lookup = lock(addresses).lookup.clone();
+    let lookup = addresses.lock().lookup.clone();
     if let Some(lookup) = lookup {
         match lookup.run(&context.runtime, head_start).await {
-            Ok(found) => lock(addresses).update(found),
+            Ok(found) => addresses.lock().update(found),
             Err(error) => tracing::debug!(%error, "the client keeps the addresses of its names"),
         }
     }
     let mut events = context.event_bus.subscribe();
-    let Addresses { all, last, .. } = lock(addresses).clone();
+    let Addresses { all, last, .. } = addresses.lock().clone();
     let count = all.len();
     // The node of the last connection comes last, because it may hang.
     let all = all.iter().copied().zip(1..).cycle().skip(last).take(count);
@@ -696,7 +693,7 @@ async fn connect<S: Runtime>(
         if handshakes.is_empty()
             && let Some(((address, place), finished)) = dials.next()
         {
-            lock(addresses).last = place;
+            addresses.lock().last = place;
             let shared = context.clone();
             context.tasks.spawn(async move {
                 let dial = connecting::dial_and_authenticate(&shared, address, None, false);
@@ -705,7 +702,7 @@ async fn connect<S: Runtime>(
         }
         match context.runtime.within(head_start, handshakes.recv()).await {
             Some(Ok((place, Some(authenticated)))) => {
-                lock(addresses).last = place;
+                addresses.lock().last = place;
                 if let Some(peer) = exchange_hellos(context, authenticated).await {
                     return Ok(peer);
                 }

@@ -18,7 +18,7 @@ use std::future::Future;
 use std::io::{self, Read as _, Seek, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -31,6 +31,7 @@ use crate::holder::Name;
 use crate::last_boot::LastBoot;
 use crate::private;
 use crate::runtime::Runtime;
+use crate::sync::Mutex;
 
 /// The file that a running node locks in its data directory.
 pub const LOCK_FILE: &str = "quorate.lock";
@@ -272,10 +273,15 @@ pub(crate) async fn recover(disk: &mut dyn Disk, ours: &Name) -> Result<Loaded, 
 
 /// Appends to a recovered log.
 pub(crate) async fn write(disk: &mut dyn Disk, writes: Vec<Write>) -> Result<(), DiskError> {
+    let written = write_all(disk, writes).await;
+    written.map_err(|error| failed(disk, error))
+}
+
+/// Performs the writes in order. Each is durable before the next begins.
+pub(crate) async fn write_all(disk: &mut dyn Disk, writes: Vec<Write>) -> io::Result<()> {
     for mut write in writes {
         write.seal();
-        let written = disk.write(write).await;
-        written.map_err(|error| failed(disk, error))?;
+        disk.write(write).await?;
     }
     Ok(())
 }
@@ -360,7 +366,7 @@ impl<S: Runtime> FileDisk<S> {
             let awaited = Arc::new(());
             let caller = Arc::downgrade(&awaited);
             let work = move || {
-                let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut slot = slot.lock();
                 caller.upgrade().ok_or(io::ErrorKind::Interrupted)?;
                 work(&mut slot)
             };
@@ -436,8 +442,7 @@ impl<S: Runtime> Disk for FileDisk<S> {
     }
 
     fn release(&mut self) {
-        let files = self.files.lock();
-        drop(files.unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.files.lock().take());
     }
 
     fn quarantine(&mut self, before: Lsn) -> Pending<'_, ()> {

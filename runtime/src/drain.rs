@@ -225,7 +225,7 @@ pub(crate) async fn as_long_as<S: Runtime>(
     let ended = async {
         loop {
             context.runtime.sleep(HAND_OVER_AGAIN).await;
-            if !context.published.view().is_some_and(|view| holds(&view)) {
+            if !context.published.is(&holds) {
                 return false;
             }
         }

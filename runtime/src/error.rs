@@ -577,9 +577,7 @@ fn lines(items: impl Iterator<Item = impl fmt::Display>) -> String {
 }
 
 fn at_address(address: Option<SocketAddr>) -> String {
-    address
-        .map(|address| format!(" at {address}"))
-        .unwrap_or_default()
+    address.map_or_default(|address| format!(" at {address}"))
 }
 
 #[cfg(test)]

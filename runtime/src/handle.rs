@@ -18,7 +18,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use async_channel::{Receiver, Sender};
 use quorate_core::control::{self, Outcome, Register, outside_client};
@@ -45,6 +45,7 @@ use crate::recorder::Recording;
 use crate::restart::RestartMethod;
 use crate::runtime::Runtime;
 use crate::sql::Analyser;
+use crate::sync::Mutex;
 use crate::tls::Settings;
 
 /// The handle through which the host (your application) runs one node of a cluster. Clones refer to
@@ -382,16 +383,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 }
 
 impl<S: Runtime> ClusterNetworkManager<S> {
-    fn lock_setup(&self) -> std::sync::MutexGuard<'_, Option<Setup>> {
-        self.inner
-            .setup
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the running node. If `start` is still in progress, makes it fail with `Stopped`.
     fn running_or_stopped(&self) -> Option<&Running<S>> {
-        let setup = self.lock_setup();
+        let setup = self.inner.setup.lock();
         let running = self.inner.running.get();
         if running.is_none() && setup.is_none() {
             self.inner.is_stopped.store(true, Ordering::Relaxed);
@@ -436,7 +430,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Returns the last published view without waking the driver. If the node is still starting,
     /// waits until it has started.
     async fn view(&self) -> Result<Arc<PublishedView>, Error> {
-        let context = &self.running()?.context;
+        let context = self.context()?;
         if context.hello.get().is_none() {
             self.ask(Command::Status).await?;
         }

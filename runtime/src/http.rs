@@ -122,14 +122,16 @@ async fn follow_events<S: Runtime>(context: &NodeContext<S>) {
     if let Some(view) = context.published.view() {
         let (term, leader) = (view.status.term, view.status.leader);
         let event = ClusterEvent::LeaderChanged { term, leader };
-        history::lock(history).add(view.at, &event);
+        history.lock().add(view.at, &event);
     }
     while let Some(next) = events.next().await {
         match next {
-            Ok(timestamped) => history::lock(history).add(timestamped.at, &timestamped.event),
+            Ok(timestamped) => history.lock().add(timestamped.at, &timestamped.event),
             Err(Lagged { count }) => {
                 let text = format!("{count} events came too fast to be listed");
-                history::lock(history).push(context.runtime.now(), "warn", text, false);
+                history
+                    .lock()
+                    .push(context.runtime.now(), "warn", text, false);
             }
         }
     }

@@ -20,7 +20,7 @@ use std::future::poll_fn;
 use std::mem::{replace, take};
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
 
 use event_listener::{Event, EventListener};
@@ -36,6 +36,7 @@ use crate::link::reassembly::SessionGeneration;
 use crate::message::{Incoming, Serving};
 use crate::runtime::{Clock, Runtime};
 use crate::stream::IncomingStream;
+use crate::sync::Mutex;
 use crate::yielding::{WakeLater, YieldCounter};
 
 /// Size of the shared room, in messages of `transport.message_bytes_max`.
@@ -205,7 +206,7 @@ impl Held {
 
 impl Queue {
     fn lock(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 
     fn poll_proceed(&self, cx: &mut Context<'_>) -> Poll<()> {

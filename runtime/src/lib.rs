@@ -67,6 +67,7 @@ mod services;
 mod single_flight;
 pub mod sql;
 mod stream;
+mod sync;
 mod tasks;
 pub mod tls;
 mod trace;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -39,6 +39,7 @@ use crate::router::Router;
 use crate::runtime::{Clock, Runtime};
 use crate::services::Services;
 use crate::single_flight::SingleFlight;
+use crate::sync::Mutex;
 use crate::tasks::Tasks;
 
 /// Concurrent reads of recordings. Each takes one of the threads that also write the log.
@@ -209,11 +210,7 @@ impl<S: Runtime> NodeContext<S> {
     pub(crate) fn hello_to(&self, peer: &Holder) -> Option<Hello> {
         let mut hello = self.hello.get()?.clone();
         hello.process = self.process.hash_one(peer);
-        hello.origin = self
-            .published
-            .view()
-            .map(|view| view.origin)
-            .unwrap_or_default();
+        hello.origin = self.published.view().map_or_default(|view| view.origin);
         Some(hello)
     }
 
@@ -242,8 +239,7 @@ impl<S: Runtime> NodeContext<S> {
     }
 
     pub(crate) fn identity_error(&self) -> MutexGuard<'_, Option<String>> {
-        let error = self.identity_error.lock();
-        error.unwrap_or_else(PoisonError::into_inner)
+        self.identity_error.lock()
     }
 
     /// The peer of that id, and whether it is new.

@@ -7,7 +7,7 @@
 //! change are shared with the previous view.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use event_listener::Event;
@@ -19,6 +19,8 @@ use quorate_core::metrics::Metrics;
 use quorate_core::node::{Quorum, Status, View};
 use quorate_core::time::Time;
 use quorate_core::transport::LogOrigin;
+
+use crate::sync::{RwLock, wait_until};
 
 /// The latest view, and the events that announce its changes.
 #[derive(Default)]
@@ -39,14 +41,16 @@ pub(crate) struct Published {
 impl Published {
     /// The view after the node's last round of steps; `None` before the first round.
     pub(crate) fn view(&self) -> Option<Arc<PublishedView>> {
-        self.view
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.view.read().clone()
+    }
+
+    /// Whether there is a view, and `holds` is true of it.
+    pub(crate) fn is(&self, holds: impl FnOnce(&PublishedView) -> bool) -> bool {
+        self.view().is_some_and(|view| holds(&view))
     }
 
     pub(crate) fn publish(&self, view: PublishedView) {
-        let mut published = self.view.write().unwrap_or_else(PoisonError::into_inner);
+        let mut published = self.view.write();
         let before = published.as_ref();
         let has_other_roles = before.is_none_or(|before| before.has_other_roles(&view));
         let has_applied = before.is_none_or(|it| it.status.applied != view.status.applied);
@@ -67,25 +71,14 @@ impl Published {
 
     /// Completes when the view shows the effect of the entry `index`, or that the node has left.
     pub(crate) async fn applied(&self, index: LogIndex) {
-        loop {
-            let changed = self.applied_changed.listen();
-            if self
-                .view()
-                .is_some_and(|it| it.status.applied >= index || it.has_left)
-            {
-                return;
-            }
-            changed.await;
-        }
+        let shows = |it: &PublishedView| it.status.applied >= index || it.has_left;
+        wait_until(&self.applied_changed, || self.is(shows).then_some(())).await;
     }
 
     /// Ends this node's right to act on a role under `epoch`, for good. Returns whether it had not
     /// ended before.
     pub(crate) fn give_up_role(&self, role: &RoleName, epoch: Epoch) -> bool {
-        let mut given_up = self
-            .given_up
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut given_up = self.given_up.write();
         let is_new = given_up.get(role).is_none_or(|last| *last < epoch);
         if is_new {
             given_up.insert(role.clone(), epoch);
@@ -97,7 +90,7 @@ impl Published {
 
     /// Whether the host has given up a role under `epoch` or a later one.
     pub(crate) fn has_given_up(&self, role: &RoleName, epoch: Epoch) -> bool {
-        let given_up = self.given_up.read().unwrap_or_else(PoisonError::into_inner);
+        let given_up = self.given_up.read();
         given_up.get(role).is_some_and(|last| epoch <= *last)
     }
 

@@ -19,8 +19,8 @@ mod turns;
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_channel::oneshot;
@@ -46,6 +46,7 @@ use crate::error::Error;
 use crate::handle::ClusterNetworkManager;
 use crate::mailbox::DriverEvent;
 use crate::runtime::Runtime;
+use crate::sync::RwLock;
 use crate::yielding::yield_on_error;
 
 /// A reply is sent once it holds this many bytes of answers; the client asks again for the rest.
@@ -242,7 +243,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
     /// # Errors
     /// [`Error::StateHalted`].
     pub fn read_local<T>(&self, read: impl FnOnce(&M) -> T) -> Result<T, Error> {
-        let replica = self.replica.read().unwrap_or_else(PoisonError::into_inner);
+        let replica = self.replica.read();
         // A state halts while it is locked, and may hold half an entry then.
         if let Some(error) = self.slot.error() {
             return Err(error);
@@ -266,7 +267,7 @@ impl<S: Runtime, M: StateMachine> Replicated<S, M> {
         let full = context.map_or(ANSWERS_FULL, |it| it.transport.part_bytes(ANSWERS_FULL));
         let answers = move |questions: &[u8], is_enough: &dyn Fn(usize) -> bool| {
             let replica = replica.upgrade().ok_or(Unanswered::NotServed)?;
-            let replica = replica.read().unwrap_or_else(PoisonError::into_inner);
+            let replica = replica.read();
             let mut answers = Vec::new();
             for question in parts(questions) {
                 let decoded = catch_unwind(|| codec::decode(question));

@@ -67,8 +67,8 @@ pub(crate) async fn run<S: Runtime>(
     plan: LogIndex,
 ) {
     let serving = context.inbox.serving();
-    let is =
-        |holds: fn(&PublishedView) -> bool| context.published.view().is_some_and(|it| holds(&it));
+    let must_wait =
+        |it: &PublishedView| it.is_only_bridge || it.pause.is_some() || !it.status.has_quorum;
     // A transaction that stays in doubt must leave the node time to restart. So does a request
     // that is never answered, if the timeout is well above twice `DRAIN_MIN`.
     let view = context.published.view();
@@ -84,9 +84,7 @@ pub(crate) async fn run<S: Runtime>(
             // The stop of a bridge would end the quorum, and the plan times out unless the other
             // links heal. During a pause the leader does not check the quorum. With a broken
             // identity the node would not start again. Without a quorum it serves what it can.
-            while is(|view| view.is_only_bridge || view.pause.is_some() || !view.status.has_quorum)
-                || are_files_in_doubt(&context).await
-            {
+            while context.published.is(must_wait) || are_files_in_doubt(&context).await {
                 context.runtime.sleep(REFUSE).await;
             }
             serving.refuse(plan);
@@ -102,7 +100,8 @@ pub(crate) async fn run<S: Runtime>(
             let applied = context.published.view().map(|it| it.status.applied);
             let is_current = barrier.is_some() && applied >= barrier;
             // Meanwhile a link may have failed, or the node may have got sessions.
-            if is_current && !is(|view| view.is_only_bridge) && drain::is_handed_over(&context) {
+            let is_bridge = context.published.is(|view| view.is_only_bridge);
+            if is_current && !is_bridge && drain::is_handed_over(&context) {
                 return;
             }
             serving.serve_again(plan);
@@ -111,7 +110,7 @@ pub(crate) async fn run<S: Runtime>(
     // The plan may end without this node, and the host may stop the node itself.
     let is_due = |view: &PublishedView| !context.mailbox.is_closed() && view.restart == Some(plan);
     let is_prepared = drain::as_long_as(&context, is_due, prepare).await;
-    if !is_prepared || !context.published.view().is_some_and(|view| is_due(&view)) {
+    if !is_prepared || !context.published.is(is_due) {
         return serving.serve_again(plan);
     }
     if let RestartMethod::Hook(hook) = method {

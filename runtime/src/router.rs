@@ -12,8 +12,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use event_listener::Event;
@@ -27,6 +27,7 @@ use quorate_core::metric::metrics;
 use quorate_core::time::Time;
 
 use crate::runtime::Clock;
+use crate::sync::Mutex;
 
 /// The number of counter stripes that threads are spread over.
 const STRIPES: usize = 16;
@@ -284,13 +285,13 @@ impl Router {
 
     /// Replaces the snapshot that routing is based on.
     pub(crate) fn publish(&self, snapshot: Arc<Snapshot>) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         self.replace(&mut table, snapshot);
     }
 
     /// Sets this node's own strategy; `None` uses the cluster's.
     pub(crate) fn set_strategy(&self, strategy: Option<Strategy>) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.strategy = strategy;
         let snapshot = Arc::clone(table.routes.snapshot());
         self.replace(&mut table, snapshot);
@@ -313,18 +314,18 @@ impl Router {
             self.add_retries(10);
             // Its window must move on even if the metrics are never read.
             self.imbalance();
-            let mut table = lock(&self.table);
+            let mut table = self.table.lock();
             let snapshot = Arc::clone(table.routes.snapshot());
             self.replace(&mut table, snapshot);
         }
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::clone(lock(&self.table).routes.snapshot())
+        Arc::clone(self.table.lock().routes.snapshot())
     }
 
     pub(crate) fn strategy(&self) -> Strategy {
-        lock(&self.table).routes.strategy()
+        self.table.lock().routes.strategy()
     }
 
     /// Chooses a node for a request, avoiding `tried` if possible. Appends to `hot` the tables and
@@ -338,7 +339,7 @@ impl Router {
         let now = (self.clock)();
         let is_hot = self.count(request, now, hot);
         let key = request.affinity.filter(|_| !is_hot);
-        let before = key.and_then(|key| lock(&self.affinity).find(now, key));
+        let before = key.and_then(|key| self.affinity.lock().find(now, key));
         let known = before.filter(|_| tried.is_none());
         let chosen = self.ask(
             known.map_or_else(|| kind(request), |_| STICKY),
@@ -366,7 +367,7 @@ impl Router {
     /// Returns where a request would go now and why, and the epoch if only a role's holder may
     /// serve it. The request is not counted.
     pub(crate) fn preview(&self, request: &Request) -> Result<(Choice, Option<Epoch>), NoTarget> {
-        let routes = Arc::clone(&lock(&self.table).routes);
+        let routes = Arc::clone(&self.table.lock().routes);
         let pick = routes.pick(request, (self.clock)(), self.stripes[0].turn())?;
         Ok((pick.explain(), pick.epoch))
     }
@@ -375,7 +376,7 @@ impl Router {
         let Some(key) = request.affinity else {
             return;
         };
-        lock(&self.affinity).keep(now, key, chosen);
+        self.affinity.lock().keep(now, key, chosen);
         if known == Some(chosen) {
             self.counts.affinity_hits.fetch_add(1, Ordering::Relaxed);
         } else if known.is_some() {
@@ -390,7 +391,7 @@ impl Router {
             return false;
         }
         let before = hot.len();
-        let mut hot_spots = lock(&self.hot_spots);
+        let mut hot_spots = self.hot_spots.lock();
         let mut is_hot = false;
         for table in tables {
             is_hot |= hot_spots.count(now, table, request.key, hot);
@@ -443,7 +444,7 @@ impl Router {
             published,
             stripe,
             turns,
-            routes: Arc::clone(&lock(&self.table).routes),
+            routes: Arc::clone(&self.table.lock().routes),
         }
     }
 
@@ -482,8 +483,8 @@ impl Router {
     /// Compares the shares of the nodes since the last window.
     fn imbalance(&self) -> u64 {
         let now = (self.clock)();
-        let routes = Arc::clone(&lock(&self.table).routes);
-        let mut imbalance = lock(&self.imbalance);
+        let routes = Arc::clone(&self.table.lock().routes);
+        let mut imbalance = self.imbalance.lock();
         if now.since(imbalance.since) < IMBALANCE_WINDOW {
             return imbalance.permille;
         }
@@ -517,10 +518,6 @@ impl fmt::Debug for Router {
             .field("id", &self.id)
             .finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

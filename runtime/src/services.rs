@@ -13,7 +13,7 @@ pub(crate) mod service_task;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -25,6 +25,7 @@ use quorate_core::time::Time;
 use quorate_core::transaction::{self, Abort, Transactions};
 
 use crate::participant::AnyParticipant;
+use crate::sync::Mutex;
 
 /// A message that only asks for its acknowledgement. Other first bytes name a service.
 pub(crate) const PROBE: u8 = 3;
@@ -73,11 +74,11 @@ struct ServiceMachines {
 
 impl ServiceMachines {
     fn transactions(&self) -> MutexGuard<'_, Transactions> {
-        (self.transactions.lock()).unwrap_or_else(PoisonError::into_inner)
+        self.transactions.lock()
     }
 
     fn sessions(&self) -> MutexGuard<'_, Sessions> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sessions.lock()
     }
 }
 
@@ -189,8 +190,7 @@ impl Services {
 
     /// Queues a message from another node, or drops it if too many are queued.
     pub(crate) fn receive(&self, from: NodeId, body: Payload) {
-        let waiting = self.received_bytes.lock();
-        let mut waiting = waiting.unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.received_bytes.lock();
         let waiting = waiting.entry(from).or_default();
         let bytes = *waiting + body.len().max(COST_MIN);
         let event = ServiceEvent::Received { from, body };
@@ -203,8 +203,7 @@ impl Services {
 
     /// Releases the quota of a message that the task has taken.
     fn took(&self, from: NodeId, bytes: usize) {
-        let waiting = self.received_bytes.lock();
-        let mut waiting = waiting.unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.received_bytes.lock();
         if let Entry::Occupied(mut waiting) = waiting.entry(from) {
             *waiting.get_mut() -= bytes.max(COST_MIN);
             if *waiting.get() == 0 {
@@ -245,7 +244,7 @@ impl Services {
     }
 
     pub(crate) fn transactions(&self) -> TransactionStatus {
-        let machines = match &*self.source() {
+        let machines = match &*self.source.lock() {
             Source::Running(machines) => machines.clone(),
             Source::Stopped(transactions, _) => return *transactions,
         };
@@ -261,21 +260,16 @@ impl Services {
     }
 
     pub(crate) fn sessions(&self, now: Time) -> sessions::Status {
-        let machines = match &*self.source() {
+        let machines = match &*self.source.lock() {
             Source::Running(machines) => machines.clone(),
             Source::Stopped(_, sessions) => return *sessions,
         };
         machines.sessions().status(now)
     }
 
-    fn source(&self) -> MutexGuard<'_, Source> {
-        self.source.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Closes the queues, which fails all waiting and future calls.
     pub(crate) fn close(&self) {
-        let inbox = self.inbox.lock();
-        drop(inbox.unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.inbox.lock().take());
         self.received.close();
         self.own.close();
     }
@@ -323,7 +317,7 @@ mod tests {
         services.receive(NodeId(1), long);
         assert_eq!(services.received.len(), 6);
         services.took(NodeId(2), RECEIVED_BYTES_MAX / 4);
-        assert_eq!(services.received_bytes.lock().unwrap().len(), 1);
+        assert_eq!(services.received_bytes.lock().len(), 1);
     }
 
     #[test]
@@ -331,7 +325,7 @@ mod tests {
         let services = Services::new(None);
         (0..4).for_each(|number| services.tell(ServiceEvent::Abandoned { number }));
         (0..2).for_each(|_| services.receive(NodeId(1), Payload::copy_from(&[])));
-        let inbox = services.inbox.lock().unwrap().take().unwrap();
+        let inbox = services.inbox.lock().take().unwrap();
         let is_own = |event| matches!(event, ServiceEvent::Abandoned { .. });
         let order: Vec<bool> = inbox.waiting().map(is_own).collect();
         assert_eq!(order, [false, true, false, true, true, true]);

@@ -4,9 +4,11 @@
 //! result of that task, so dropping one of them does not affect the others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use async_channel::{Receiver, Sender};
+
+use crate::sync::Mutex;
 
 /// At most one running attempt for each key.
 pub(crate) struct SingleFlight<K, T> {
@@ -35,7 +37,7 @@ impl<K: Ord, T: Clone> SingleFlight<K, T> {
 
     /// Returns the running attempt for `key`. If there is none, calls `start` to begin one.
     pub(crate) fn join(&self, key: K, start: impl FnOnce(Completer<T>)) -> Attempt<T> {
-        let mut attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = self.attempts.lock();
         if let Some(running) = attempts.get(&key).filter(|it| !it.done.is_closed()) {
             return running.clone();
         }

@@ -19,9 +19,11 @@ mod tables;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use quorate_core::balance::Request;
+
+use crate::sync::Mutex;
 
 pub use self::analysis::{Analysis, STATEMENT_BYTES_MAX, SqlDialect, Tables, Unknown};
 
@@ -170,10 +172,7 @@ impl Analyser {
     ) -> T {
         let part = self.hashing.hash_one(text) % PARTS as u64;
         let part = &parts[usize::try_from(part).unwrap_or(0)];
-        with(
-            &mut part.lock().unwrap_or_else(PoisonError::into_inner),
-            text,
-        )
+        with(&mut part.lock(), text)
     }
 }
 

@@ -4,7 +4,6 @@ use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -12,6 +11,7 @@ use event_listener::Event;
 use futures_lite::future::{Boxed, or};
 
 use crate::runtime::Runtime;
+use crate::sync::Mutex;
 use crate::yielding::yield_now;
 
 /// Starts the tasks of one node, and ends them.
@@ -38,7 +38,7 @@ impl<S: Runtime> Tasks<S> {
 
     /// Runs a task, unless the node stops.
     pub(crate) fn spawn<T: 'static>(&self, task: impl Future<Output = T> + Send + 'static) {
-        let token = self.token().clone();
+        let token = self.token.lock().clone();
         if let Some(token) = token {
             spawn_holding(&self.runtime, Box::pin(task), token);
         }
@@ -48,7 +48,7 @@ impl<S: Runtime> Tasks<S> {
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.stopping.notify(usize::MAX);
-        self.token().take();
+        self.token.lock().take();
     }
 
     /// Completes when the node stops.
@@ -95,10 +95,6 @@ impl<S: Runtime> Tasks<S> {
             yield_now::<S>().await;
         }
         None
-    }
-
-    fn token(&self) -> MutexGuard<'_, Option<Sender<!>>> {
-        self.token.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,7 +8,7 @@ use quorate_core::durable::STALL_TIMEOUT;
 use quorate_core::durable::segments::Write;
 use quorate_core::id::Lsn;
 
-use crate::disk::{Disk, Pending};
+use crate::disk::{Disk, write_all};
 use crate::mailbox::DriverEvent;
 use crate::runtime::Runtime;
 
@@ -46,7 +46,7 @@ pub(crate) async fn write<S: Runtime>(
             batch.last = next.last;
         }
         let mut limit = stall_limit(batch.len());
-        let mut work = perform(disk.as_mut(), batch.writes);
+        let mut work = Box::pin(write_all(disk.as_mut(), batch.writes));
         let result = loop {
             if let Some(result) = runtime.within(limit, &mut work).await {
                 break result;
@@ -76,15 +76,4 @@ pub(crate) async fn write<S: Runtime>(
 fn stall_limit(bytes: usize) -> Duration {
     STALL_TIMEOUT
         .saturating_mul(u32::try_from(bytes / BATCH_BYTES_MAX).map_or(u32::MAX, |it| it + 1))
-}
-
-/// Performs the writes in order. Each is durable before the next begins.
-fn perform(disk: &mut dyn Disk, writes: Vec<Write>) -> Pending<'_, ()> {
-    Box::pin(async move {
-        for mut write in writes {
-            write.seal();
-            disk.write(write).await?;
-        }
-        Ok(())
-    })
 }

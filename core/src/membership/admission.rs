@@ -122,9 +122,7 @@ pub(super) struct Hearsay {
 impl Hearsay {
     fn expire_contacts(&mut self, now: Time, period: Duration) {
         let (times, span) = (&mut self.first_contacts, period * GROWTH_PERIODS);
-        while times.front().is_some_and(|at| now.since(*at) >= span) {
-            times.pop_front();
-        }
+        while times.pop_front_if(|at| now.since(*at) >= span).is_some() {}
     }
 
     /// By how much the recent first contacts raise the bounds.

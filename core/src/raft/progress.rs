@@ -167,9 +167,7 @@ impl Progress {
             self.matched = index;
             self.match_round = round_last;
         }
-        while self.in_flight.front().is_some_and(|last| *last <= index) {
-            self.in_flight.pop_front();
-        }
+        while self.in_flight.pop_front_if(|last| *last <= index).is_some() {}
         self.next = self.next.max(self.matched.next());
         let is_caught_up = match &self.state {
             ProgressState::Probe => round >= self.probe_round,

@@ -138,9 +138,7 @@ impl FromStr for SeedName {
         };
         let (host, port) = text.rsplit_once(':').ok_or_else(malformed)?;
         let port: u16 = port.parse().map_err(|_| malformed())?;
-        let bare = host
-            .strip_prefix('[')
-            .and_then(|host| host.strip_suffix(']'));
+        let bare = host.strip_circumfix('[', ']');
         let is_address = bare.is_some_and(|bare| bare.parse::<IpAddr>().is_ok());
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
         let is_name = !host.is_empty() && host.len() <= 253 && host.bytes().all(is_letter);

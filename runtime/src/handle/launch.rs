@@ -57,9 +57,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`StartError`]. `start` may be called again, except after `AlreadyStarted`, `Stopped` and
     /// `Halted`.
     pub async fn start(&self) -> Result<(), StartError> {
-        let setup = self.lock_setup().take().ok_or(StartError::AlreadyStarted)?;
+        let setup = self
+            .inner
+            .setup
+            .lock()
+            .take()
+            .ok_or(StartError::AlreadyStarted)?;
         // A start that fails or is dropped leaves the setup to the next one.
-        let mut setup = DropGuard::new(setup, |unused| *self.lock_setup() = Some(unused));
+        let mut setup = DropGuard::new(setup, |unused| *self.inner.setup.lock() = Some(unused));
         // The port may belong to a node that was dropped, and that needs this thread to stop.
         let prepared = yield_on_error::<S, _, _>(self.prepare(&mut setup).await).await?;
         let started = self.launch_unless_stopped(DropGuard::dismiss(setup), prepared)?;
@@ -74,7 +79,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         setup: Setup,
         prepared: Prepared<S::Listener>,
     ) -> Result<Receiver<()>, StartError> {
-        let _locked = self.lock_setup();
+        let _locked = self.inner.setup.lock();
         if self.inner.is_stopped.load(Ordering::Relaxed) {
             return Err(StartError::Stopped);
         }

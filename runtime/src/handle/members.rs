@@ -236,14 +236,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Fails once this node is a former member, whose calls would otherwise wait indefinitely.
     pub(crate) async fn given_up<T>(&self) -> Result<T, Error> {
-        let context = &self.running()?.context;
+        let context = self.context()?;
         loop {
             context.runtime.sleep(FORMER_MEMBER_TIMEOUT).await;
-            if context
-                .published
-                .view()
-                .is_some_and(|it| it.is_former_member())
-            {
+            if context.published.is(|it| it.is_former_member()) {
                 return Err(Refusal::Unknown.into());
             }
         }

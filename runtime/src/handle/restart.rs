@@ -77,7 +77,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             return Err(Error::NoDecision { problems });
         };
         let (index, _) = decided?;
-        let context = &self.running()?.context;
+        let context = self.context()?;
         // A node that has drained already may send no second `Drained`.
         let has_nothing = |view: &PublishedView| {
             let leads = view.status.role == Role::Leader;
@@ -85,10 +85,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         };
         let mut has_handed_over = false;
         let work = async {
-            while !context
-                .published
-                .view()
-                .is_some_and(|view| has_nothing(&view))
+            while !context.published.is(has_nothing)
                 && let Some(event) = events.next().await
             {
                 if event.is_ok_and(|it| matches!(it.event, ClusterEvent::Drained { .. })) {
@@ -127,7 +124,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         if has_handed_over && ended.flatten() == Some(true) {
             return Ok(());
         }
-        if context.published.view().is_some_and(|view| view.has_left) {
+        if context.published.is(|view| view.has_left) {
             // The node does not learn of the entries that take its roles.
             return Err(Refusal::Left.into());
         }
@@ -141,11 +138,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`drain`](Self::drain), an operator's command or a rolling restart.
     #[must_use]
     pub fn is_draining(&self) -> bool {
-        let view = self
-            .running()
-            .ok()
-            .and_then(|it| it.context.published.view());
-        view.is_some_and(|view| view.is_draining)
+        (self.context()).is_ok_and(|it| it.published.is(|view| view.is_draining))
     }
 
     /// Ends a drain, so that this node may lead and hold roles again. If the future is dropped,

@@ -225,7 +225,7 @@ impl<S: Runtime> RoleHandle<S> {
     /// # Errors
     /// As [`acquired`](Self::acquired).
     pub async fn stand_by(&self) -> Result<HeldRole<S>, Error> {
-        let (name, context) = (self.name()?, &self.manager.running()?.context);
+        let (name, context) = (self.name()?, self.manager.context()?);
         let to_release = |view: &PublishedView| epoch_to_release(context, view, name);
         let release = async {
             loop {
@@ -303,7 +303,7 @@ impl<S: Runtime> RoleHandle<S> {
                 is_over.then_some(Err(Refusal::Unknown.into()))
             };
             // While placement is paused, the role stays where it is.
-            let context = &self.manager.running()?.context;
+            let context = self.manager.context()?;
             let granted = self.when(granted);
             let granted = context.runtime.within(context.proposal_timeout, granted);
             return granted.await.unwrap_or(Err(Refusal::Unknown.into()))?;
@@ -403,7 +403,7 @@ impl<S: Runtime> RoleHandle<S> {
 
     /// Waits until `wanted` returns a value. Calls it again each time the roles change.
     async fn when<T>(&self, wanted: impl Fn(&PublishedView) -> Option<T>) -> Result<T, Error> {
-        let context = &self.manager.running()?.context;
+        let context = self.manager.context()?;
         loop {
             let changed = context.published.roles_changed.listen();
             if context.mailbox.is_closed() {
@@ -528,7 +528,7 @@ impl<S: Runtime> HeldRole<S> {
 
 /// Whether the log, as far as this node has applied it, gives it the role under `epoch`.
 fn is_holder<S: Runtime>(context: &NodeContext<S>, role: &RoleName, epoch: Epoch) -> bool {
-    context.published.view().is_some_and(|view| {
+    context.published.is(|view| {
         let holder = Some(view.status.me);
         view.roles.get(role) == Some(&RoleState { epoch, holder })
     })
@@ -555,7 +555,7 @@ async fn release_while_held<S: Runtime>(context: &NodeContext<S>, role: &RoleNam
         };
         let rejoined = context.published.rejoined.listen();
         let is_decided = matches!(context.command(release).await, Some(Ok(_)));
-        if is_decided && context.published.view().is_some_and(|it| it.has_left) {
+        if is_decided && context.published.is(|it| it.has_left) {
             // This node gets the entry only after it joins again.
             rejoined.await;
         }

@@ -103,7 +103,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     fn pick_excluding(&self, request: &Request, tried: Tried) -> Result<RoutedTarget, Error> {
-        let context = &self.running()?.context;
+        let context = self.context()?;
         if context.mailbox.is_closed() {
             // The table would never change again.
             return Err(self.stop_reason());
@@ -143,7 +143,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         request: &Request,
         payload: impl AsRef<[u8]> + Send + Sync,
     ) -> Result<Payload, Error> {
-        let context = &self.running()?.context;
+        let context = self.context()?;
         let router = &context.router;
         let until = self.now() + request.timeout;
         let mut tried: Tried = None;
@@ -271,7 +271,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error::NotStarted`].
     pub fn set_routing_strategy(&self, strategy: impl Into<Option<Strategy>>) -> Result<(), Error> {
-        self.running()?.context.router.set_strategy(strategy.into());
+        self.context()?.router.set_strategy(strategy.into());
         Ok(())
     }
 
@@ -290,7 +290,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error::NotStarted`].
     pub fn routing_strategy(&self) -> Result<Strategy, Error> {
-        Ok(self.running()?.context.router.strategy())
+        Ok(self.context()?.router.strategy())
     }
 
     /// Announces the tables that this node serves, replacing its earlier list for the same role.
@@ -362,7 +362,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// # Errors
     /// [`Error::NotStarted`].
     pub fn routes(&self) -> Result<Arc<Snapshot>, Error> {
-        Ok(self.running()?.context.router.snapshot())
+        Ok(self.context()?.router.snapshot())
     }
 }
 
@@ -383,7 +383,7 @@ async fn until_replaced_and_silent<S: Runtime>(
     let (mut peer, mut received, mut ignored) = (None, None, 0);
     while ignored < PROBES {
         context.runtime.sleep(context.election_timeout).await;
-        let has_moved = context.published.view().is_some_and(|view| {
+        let has_moved = context.published.is(|view| {
             let epochs = || view.roles.values().map(|it| it.epoch);
             epochs().all(|it| it != epoch) && epochs().any(|it| it > epoch)
         });

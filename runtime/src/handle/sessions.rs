@@ -73,7 +73,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         holder: Holder,
         request: Request,
     ) -> Result<Answer, Error> {
-        let context = &self.running()?.context;
+        let context = self.context()?;
         let number = context.services.next_number();
         // Withdraws the request when its caller stops waiting. Otherwise it would be repeated until
         // it succeeds, and would take the session from its current holder.
@@ -159,7 +159,7 @@ impl<S: Runtime> Sessions<S> {
         &self,
         progress: impl FnMut(&sessions::Status) + Send,
     ) -> Result<(), Error> {
-        let context = &self.manager.running()?.context;
+        let context = self.manager.context()?;
         let handed_over = async {
             drain::hand_over(context, progress).await;
             match context.mailbox.is_closed() {
@@ -180,14 +180,14 @@ impl<S: Runtime> Sessions<S> {
     /// # Errors
     /// [`Error::NotStarted`].
     pub fn status(&self) -> Result<sessions::Status, Error> {
-        let context = &self.manager.running()?.context;
+        let context = self.manager.context()?;
         Ok(context.services.sessions(context.runtime.now()))
     }
 
     async fn hold(&self, id: SessionId, request: Request) -> Result<Session<S>, Error> {
         let holder = Holder {
             peer: self.manager.view().await?.status.me,
-            number: self.manager.running()?.context.services.next_number(),
+            number: self.manager.context()?.services.next_number(),
         };
         let Answer::Held(record) = self.manager.ask_session(id, holder, request).await? else {
             return Err(Error::WrongAnswer);

@@ -133,7 +133,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             let kept = self.inner.inbox.offer(own);
             return kept.map_err(|_| self.stop_reason_or(Error::Backlog { target }));
         }
-        let peer = self.running()?.context.directory.connected(target);
+        let peer = self.context()?.directory.connected(target);
         let address = None;
         let peer =
             peer.ok_or_else(|| self.stop_reason_or(Error::Unreachable { target, address }))?;
@@ -155,7 +155,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         message: impl AsRef<[u8]> + Send + Sync,
     ) -> Result<Vec<(NodeId, Result<(), Error>)>, Error> {
         let message = Payload::copy_from(message.as_ref());
-        let context = &self.running()?.context;
+        let context = self.context()?;
         let (outcome, outcomes) = async_channel::unbounded();
         let mut results = BTreeMap::new();
         for member in self.get_cluster_members().await? {
@@ -399,7 +399,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         target: NodeId,
         address: Option<SocketAddr>,
     ) -> Result<Arc<Peer>, Error> {
-        let context = &self.running()?.context;
+        let context = self.context()?;
         match context.directory.connected(target) {
             Some(peer) => Ok(peer),
             None if context.mailbox.is_closed() => Err(self.stop_reason()),

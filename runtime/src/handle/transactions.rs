@@ -72,7 +72,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         if view.has_left {
             return Err(Refusal::Left.into());
         }
-        let context = &self.running()?.context;
+        let context = self.context()?;
         let (answer, ended) = async_channel::bounded(1);
         let mut by_peer: BTreeMap<Peer, Vec<Payload>> = BTreeMap::new();
         let mut bytes: BTreeMap<Peer, usize> = BTreeMap::new();

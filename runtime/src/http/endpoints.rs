@@ -29,9 +29,9 @@ use quorate_core::raft::Role;
 use quorate_core::time::Time;
 use serde_json::{Value, json};
 
+use super::exposition;
 use super::request::Request;
 use super::response::Response;
-use super::{exposition, history};
 use crate::health::HealthCheckResult;
 use crate::metrics::Metrics;
 use crate::node_context::NodeContext;
@@ -217,7 +217,7 @@ impl<S: Runtime> Endpoints<S> {
             let holder = state.holder.map(|holder| holder.node.0);
             json!({ "name": role.as_str(), "holder": holder, "epoch": state.epoch.0 })
         });
-        let history = history::lock(&self.context.history).clone();
+        let history = self.context.history.lock().clone();
         let ago = |at: Time| millis(now.since(at));
         let events = history.events.iter().map(|entry| {
             let ago = ago(entry.at);

@@ -1,7 +1,6 @@
 //! Recent events as text, for the status page.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_core::health::PartitionStatus;
@@ -90,10 +89,6 @@ impl History {
         }
         self.events.push_back(entry);
     }
-}
-
-pub(super) fn lock(history: &Mutex<History>) -> std::sync::MutexGuard<'_, History> {
-    history.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Describes an event and its cause in a sentence; `None` if it is of no interest to operators.

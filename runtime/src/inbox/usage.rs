@@ -2,9 +2,11 @@
 //! room that all senders share.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use quorate_core::transport::Config;
+
+use crate::sync::Mutex;
 
 /// Approximate memory of the shortest frame while it waits for its acknowledgement.
 pub(crate) const FRAME_BYTES: usize = 64;
@@ -164,7 +166,7 @@ impl SharedRoom {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, usize> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.taken.lock()
     }
 }
 

@@ -8,7 +8,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -180,8 +180,7 @@ async fn authenticate_at<S: Runtime>(
 ) -> Option<()> {
     {
         // Most failures mean that the target is down, and in an outage there are many.
-        let (now, recent) = (context.runtime.now(), context.authenticated_at.lock());
-        let mut recent = recent.unwrap_or_else(PoisonError::into_inner);
+        let (now, mut recent) = (context.runtime.now(), context.authenticated_at.lock());
         recent.retain(|(_, at)| now.since(*at) < AUTHENTICATE_INTERVAL);
         if recent.iter().any(|(node, _)| *node == relay) {
             return None;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::mem::DropGuard;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use event_listener::Event;
 use quorate_core::id::{LinkId, NodeId};
@@ -11,6 +11,7 @@ use quorate_core::transport::SessionStats;
 
 use super::Connection;
 use super::peer::Peer;
+use crate::sync::{Mutex, wait_until};
 
 /// The nodes that were connected to this one, until their supervisors forget them. A node is known
 /// by its certificate, so that unauthenticated clients cannot fill the directory.
@@ -62,7 +63,7 @@ impl Totals {
 impl Directory {
     /// The peer of that id, and whether `make` has just made it.
     pub(crate) fn peer(&self, node: NodeId, make: impl FnOnce() -> Arc<Peer>) -> (Arc<Peer>, bool) {
-        let mut peers = self.lock();
+        let mut peers = self.peers.lock();
         if let Some(peer) = peers.by_node.get(&node) {
             return (peer.clone(), false);
         }
@@ -79,7 +80,7 @@ impl Directory {
     /// only the directory and the caller do, no other task can get it while the directory is
     /// locked.
     pub(super) fn forget(&self, peer: &Arc<Peer>, on_forgotten: impl FnOnce()) -> bool {
-        let mut peers = self.lock();
+        let mut peers = self.peers.lock();
         if Arc::strong_count(peer) > 2 || peer.deadline().is_some() {
             return false;
         }
@@ -91,7 +92,7 @@ impl Directory {
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Peer>> {
-        self.lock().by_node.values().cloned().collect()
+        self.peers.lock().by_node.values().cloned().collect()
     }
 
     /// Fails the waiters of all peers, because this node has ended.
@@ -103,9 +104,9 @@ impl Directory {
 
     /// Includes a client or an operator in the totals. Its counters stay when the guard is dropped.
     pub(super) fn count_external(&self, link: LinkId, peer: Arc<Peer>) -> impl Sized {
-        self.lock().externals.insert(link, peer.clone());
+        self.peers.lock().externals.insert(link, peer.clone());
         DropGuard::new(peer, move |peer| {
-            let mut peers = self.lock();
+            let mut peers = self.peers.lock();
             peers.externals.remove(&link);
             peers.forgotten.add(&peer);
         })
@@ -113,7 +114,7 @@ impl Directory {
 
     /// The counters of all peers, forgotten ones included, and what is open now.
     pub(crate) fn totals(&self) -> Totals {
-        let peers = self.lock();
+        let peers = self.peers.lock();
         let mut totals = peers.forgotten;
         // The streams of forgotten peers have ended.
         totals.streams = 0;
@@ -142,7 +143,7 @@ impl Directory {
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.lock().by_node.get(&node).cloned()
+        self.peers.lock().by_node.get(&node).cloned()
     }
 
     /// The peer of that id, if a connection to it is open.
@@ -152,13 +153,7 @@ impl Directory {
 
     /// Waits for a connection to a node, for ever.
     pub(crate) async fn wait_for(&self, node: NodeId) -> Arc<Peer> {
-        loop {
-            let added = self.added.listen();
-            if let Some(peer) = self.connected(node) {
-                return peer;
-            }
-            added.await;
-        }
+        wait_until(&self.added, || self.connected(node)).await
     }
 
     /// Any peer with an open connection.
@@ -168,17 +163,7 @@ impl Directory {
 
     /// Waits for a connection to any node, for ever.
     pub(crate) async fn wait_for_any(&self) -> Arc<Peer> {
-        loop {
-            let added = self.added.listen();
-            if let Some(peer) = self.any_connected() {
-                return peer;
-            }
-            added.await;
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        wait_until(&self.added, || self.any_connected()).await
     }
 }
 

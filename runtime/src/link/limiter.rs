@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::convert::identity;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -25,6 +25,7 @@ use quorate_core::time::Time;
 use quorate_core::transport::Config;
 
 use crate::peer_refusal::PeerRefusal;
+use crate::sync::Mutex;
 
 /// A handshake takes milliseconds, or a few round trips. A slower connection may be evicted.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
@@ -83,7 +84,7 @@ impl ConnectionLimiter {
         from: IpAddr,
     ) -> Result<Permit, PeerRefusal> {
         let from = from.to_canonical();
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         let own = counts.of(from);
         if let Err(reason) = self.make_room(&mut counts, now, from, own) {
             counts.rejected += 1;
@@ -149,12 +150,12 @@ impl ConnectionLimiter {
 
     /// How many connections were closed because of these limits.
     pub(crate) fn rejected(&self) -> u64 {
-        self.lock().rejected
+        self.counts.lock().rejected
     }
 
     /// Whether this is an address where a node was last authenticated.
     pub(crate) fn is_at(&self, node: NodeId, at: IpAddr) -> bool {
-        let counts = self.lock();
+        let counts = self.counts.lock();
         let mut known = counts.members.range((node, false)..=(node, true));
         known.any(|(_, known)| *known == at.to_canonical())
     }
@@ -163,7 +164,7 @@ impl ConnectionLimiter {
     pub(crate) fn on_authenticated(&self, node: NodeId, at: IpAddr, is_dialed: bool) {
         // A dual-stack socket reports an IPv4 address in its IPv6-mapped form.
         let at = at.to_canonical();
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         counts.members.insert((node, is_dialed), at);
         if let Some(it) = counts.addresses.get_mut(&at) {
             it.is_member = true;
@@ -172,11 +173,7 @@ impl ConnectionLimiter {
 
     /// Forgets a node, so that it no longer gives its addresses their own slots.
     pub(crate) fn forget(&self, node: NodeId) {
-        self.lock().members.retain(|(it, _), _| *it != node);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock().members.retain(|(it, _), _| *it != node);
     }
 }
 
@@ -244,13 +241,13 @@ impl Permit {
 
     /// The peer has authenticated, so the connection stops counting as a handshake.
     pub(crate) fn on_authenticated(&self) {
-        self.limiter.lock().end_waiting(self.nth);
+        self.limiter.counts.lock().end_waiting(self.nth);
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut counts = self.limiter.lock();
+        let mut counts = self.limiter.counts.lock();
         counts.end_waiting(self.nth);
         if let Some(own) = counts.addresses.get_mut(&self.from) {
             own.connections -= 1;
@@ -395,7 +392,7 @@ mod tests {
         permits.pop();
         drop(admit(&limiter, 1));
         drop(permits);
-        let counts = limiter.lock();
+        let counts = limiter.counts.lock();
         assert!(counts.addresses.is_empty() && counts.waiting.is_empty());
     }
 }

@@ -1,11 +1,11 @@
 //! The packets that Linux has sent and lost on a connection.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_core::health::Packets;
 
 use crate::runtime::Writer;
+use crate::sync::Mutex;
 
 /// Passes the counters of a socket from its writer, which owns it, to the task that measures.
 #[derive(Debug, Default)]
@@ -35,13 +35,16 @@ impl PacketCounts {
 
     /// The first count is only the baseline: it includes the retransmissions of TCP's handshake.
     fn on_read(&self, read: Packets) {
-        self.lock().get_or_insert(Totals { read, taken: read }).read = read;
+        self.totals
+            .lock()
+            .get_or_insert(Totals { read, taken: read })
+            .read = read;
     }
 
     /// Returns the packets that were counted since the last call, and asks for the next count.
     pub(crate) fn take(&self) -> Packets {
         self.is_wanted.store(true, Relaxed);
-        let Some(Totals { read, taken }) = &mut *self.lock() else {
+        let Some(Totals { read, taken }) = &mut *self.totals.lock() else {
             return Packets::default();
         };
         let sent = read.sent.wrapping_sub(taken.sent);
@@ -49,10 +52,6 @@ impl PacketCounts {
         let lost = u32::try_from(read.lost.wrapping_sub(taken.lost).cast_signed()).unwrap_or(0);
         (taken.sent, taken.lost) = (read.sent, taken.lost.wrapping_add(lost));
         Packets { sent, lost }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Totals>> {
-        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -12,7 +12,7 @@ use std::mem::DropGuard;
 use std::mem::take;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, ready};
 
 use event_listener::{Event, EventListener};
@@ -32,6 +32,7 @@ use super::secure_link::SecureLink;
 use crate::inbox::usage::{Charge, Quota, Usage};
 use crate::runtime::Clock;
 use crate::services::Services;
+use crate::sync::Mutex;
 
 /// Copies of a message of up to this length cost less than looking for them.
 const SHORT_SERVICE_BYTES: usize = 4096;
@@ -358,7 +359,7 @@ impl Peer {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, PeerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Locks the state, or fails if the node has ended or no connection will come.

@@ -6,7 +6,6 @@
 
 use std::mem::{Discriminant, discriminant};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::node::access::Right;
@@ -14,6 +13,7 @@ use quorate_core::time::Time;
 
 use crate::holder::Holder;
 use crate::peer_refusal::PeerRefusal;
+use crate::sync::Mutex;
 
 /// Minimum time between two reports of one kind and address.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ struct Recent {
 impl Refusals {
     /// Counts a refusal. If it should be reported, returns how many like it were suppressed.
     pub(crate) fn add(&self, now: Time, from: IpAddr, reason: &PeerRefusal) -> Option<u64> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.count += 1;
         if matches!(reason, PeerRefusal::WrongGeneration { ours, theirs } if ours < theirs) {
             state.superseded_until = now + SUPERSEDED_FOR;
@@ -92,7 +92,7 @@ impl Refusals {
 
     /// Returns a warning if a peer has recently reported a later generation of the cluster.
     pub(crate) fn superseded(&self, now: Time) -> Option<String> {
-        (now < self.lock().superseded_until).then(|| {
+        (now < self.0.lock().superseded_until).then(|| {
             "a peer says that the cluster was recovered, and that this node has a log from before \
              that. If the recovery was intended, start this node with its data directory and the \
              files of its states on disk moved away"
@@ -102,11 +102,7 @@ impl Refusals {
 
     /// The number of all refusals, reported or not.
     pub(crate) fn count(&self) -> u64 {
-        self.lock().count
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().count
     }
 }
 

@@ -1,11 +1,12 @@
 //! Every connection whose task runs, established or not, so that a node that stops can end them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use quorate_core::id::LinkId;
 
 use super::Connection;
+use crate::sync::Mutex;
 
 /// The connections of one node.
 #[derive(Default)]
@@ -21,14 +22,14 @@ struct State {
 impl Registry {
     /// A link id never used before in this boot.
     pub(crate) fn next_link(&self) -> LinkId {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.last_link += 1;
         LinkId(state.last_link)
     }
 
     /// Adds a connection. If the node has stopped, it ends at once.
     pub(crate) fn register(&self, connection: &Arc<Connection>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         (state.connections).insert(connection.id(), connection.clone());
         if state.is_closed {
             drop(state);
@@ -37,11 +38,11 @@ impl Registry {
     }
 
     pub(crate) fn unregister(&self, link: LinkId) {
-        self.lock().connections.remove(&link);
+        self.0.lock().connections.remove(&link);
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Connection>> {
-        self.lock().connections.values().cloned().collect()
+        self.0.lock().connections.values().cloned().collect()
     }
 
     /// Ends all connections, with a goodbye where there is time for it.
@@ -55,12 +56,8 @@ impl Registry {
     }
 
     fn end_all(&self, end: impl Fn(&Connection)) {
-        self.lock().is_closed = true;
+        self.0.lock().is_closed = true;
         self.all().iter().for_each(|connection| end(connection));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

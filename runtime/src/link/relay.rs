@@ -27,7 +27,6 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_lite::future::{or, try_zip};
@@ -39,6 +38,7 @@ use super::connection_task::Socket;
 use super::read_buffer::ReadBuffer;
 use crate::node_context::NodeContext;
 use crate::runtime::{Reader, Runtime, Writer};
+use crate::sync::Mutex;
 
 /// Connections that a node forwards at a time.
 const RELAYED_MAX: usize = 64;
@@ -128,7 +128,7 @@ struct Relayed<'a>(&'a Mutex<Vec<Route>>, Route);
 impl<'a> Relayed<'a> {
     fn count(all: &'a Mutex<Vec<Route>>, route: Route, is_detour: bool) -> Option<Relayed<'a>> {
         let limit = if is_detour { DETOURS_MAX } else { RELAYED_MAX };
-        let mut routes = all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = all.lock();
         let same = routes.iter().filter(|it| **it == route).count();
         (routes.len() < limit && same < RELAYED_PER_ROUTE_MAX).then(|| {
             routes.push(route);
@@ -139,7 +139,7 @@ impl<'a> Relayed<'a> {
 
 impl Drop for Relayed<'_> {
     fn drop(&mut self) {
-        let mut routes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut routes = self.0.lock();
         if let Some(at) = routes.iter().position(|it| *it == self.1) {
             routes.swap_remove(at);
         }

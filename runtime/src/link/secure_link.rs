@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use event_listener::{Event, EventListener};
 use quorate_core::health::Relay;
@@ -11,6 +11,7 @@ use quorate_core::time::Time;
 use quorate_core::transport::{Link, PathMeasurement, Stats};
 
 use super::packet_counts::PacketCounts;
+use crate::sync::Mutex;
 use crate::tls::{Session, WriteBuffer};
 
 /// The encrypted link of a connection.
@@ -105,7 +106,7 @@ impl SecureLink {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(super) fn has_sent_goodbye(&self) -> bool {

@@ -235,10 +235,7 @@ fn recorded_boots(directory: &Path) -> io::Result<Vec<RecordedBoot>> {
 
 /// The node and the number in the name of a recording.
 fn parse(name: &str) -> Option<(u64, u64)> {
-    let (node, number) = name
-        .strip_prefix('n')?
-        .strip_suffix(SUFFIX)?
-        .split_once('-')?;
+    let (node, number) = name.strip_circumfix('n', SUFFIX)?.split_once('-')?;
     Some((node.parse().ok()?, number.parse().ok()?))
 }
 

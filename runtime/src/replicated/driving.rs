@@ -368,7 +368,6 @@ fn propose(request: Option<(ClientId, RequestId)>, command: MachineCommand) -> C
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::sync::RwLock;
     use std::time::Duration;
 
     use futures_channel::oneshot;
@@ -379,6 +378,7 @@ mod tests {
     use super::super::task::{Storage, Task};
     use super::*;
     use crate::error::Error;
+    use crate::sync::RwLock;
 
     struct Texts;
 

@@ -177,8 +177,8 @@ fn storage<M: StateOnDisk>() -> Storage<M> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-    use std::sync::{Arc, RwLock};
 
     use quorate_core::control::MachineOperation;
     use quorate_core::id::{ClientId, MachineName};
@@ -188,6 +188,7 @@ mod tests {
     use super::super::slot::{Fetched, Slots};
     use super::super::task::Task;
     use super::*;
+    use crate::sync::RwLock;
 
     /// Records its applied index, and how often it was restored.
     #[derive(Clone, Default)]
@@ -250,7 +251,7 @@ mod tests {
     fn boot(state: Counted, work: Vec<Work>) -> (Counted, Option<(LogIndex, Vec<u8>)>) {
         let mut task = task(state);
         let saved = task.perform(work).saved;
-        let state = task.replica.read().unwrap().state().clone();
+        let state = task.replica.read().state().clone();
         (state, saved)
     }
 
@@ -324,7 +325,7 @@ mod tests {
         let fetched = Work::Fetched(Fetched { head, state });
         let results = late.perform([vec![fetched], behind].into_iter().flatten().collect());
         assert!(results.missing.is_none() && results.saved.is_some());
-        let state = late.replica.read().unwrap().state().clone();
+        let state = late.replica.read().state().clone();
         assert_eq!((state.applied, state.restored), (LogIndex(9), 1));
         assert_eq!(state.synced.load(Relaxed), 9);
     }

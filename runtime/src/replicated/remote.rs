@@ -12,7 +12,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use futures_channel::oneshot;
@@ -34,6 +34,7 @@ use super::serving::{Outcome, Request, RequestKind};
 use crate::client::Client;
 use crate::error::Error;
 use crate::runtime::Runtime;
+use crate::sync::Mutex;
 use crate::yielding::{yield_now, yield_on_error};
 
 /// The client tries the next node after this time without an answer.
@@ -199,7 +200,7 @@ impl<S: Runtime> Choice<S> {
     /// Returns the client of the node that answered, and the term.
     async fn new_leader(&self) -> (Client<S>, Term) {
         let runtime = self.client.runtime();
-        let kept = || self.other.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = || self.other.lock();
         let (start, mut turn) = (runtime.now(), LEADER_CHECK_TURN);
         runtime.sleep(LEADER_CHECK_DELAY).await;
         loop {
@@ -238,7 +239,7 @@ impl<S: Runtime> Choice<S> {
 
 impl<S: Runtime> Access<S> {
     fn lock(&self) -> MutexGuard<'_, Arc<Choice<S>>> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        self.used.lock()
     }
 
     async fn choice(&self) -> Arc<Choice<S>> {
@@ -398,7 +399,7 @@ impl<S: Runtime> Requests<S> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn now(&self) -> Time {

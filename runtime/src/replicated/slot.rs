@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::Read;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
@@ -29,6 +29,7 @@ use super::depth::Shallow;
 use super::pace::Sent;
 use super::turns::{Reading, Turns};
 use crate::error::Error;
+use crate::sync::{Mutex, RwLock};
 
 /// Bytes of commands that may wait for a machine that is slower than the log.
 const UNAPPLIED_MAX: usize = 64 << 20;
@@ -218,7 +219,7 @@ impl Slot {
                 self.name
             ));
         }
-        let busy = now.since((*lock(&self.busy_since))?);
+        let busy = now.since((*self.busy_since.lock())?);
         (busy >= limit).then(|| {
             format!(
                 "the replicated state `{}` has been busy with one batch of commands for {} s: \
@@ -270,7 +271,7 @@ impl Slot {
             Arc::<RwLock<Replica<M>>>::downgrade(made.insert(Arc::new(make())))
         });
         let replica = replica.upgrade()?.downcast().ok()?;
-        Some((replica, lock(&self.work).take()))
+        Some((replica, self.work.lock().take()))
     }
 
     /// Whether the host can decode commands that a client or another node sent.
@@ -291,7 +292,7 @@ impl Slot {
         if let Err(error) = self.accepts_commands() {
             return Err(caller.refuse(error));
         }
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let before = waiting.commands.ready();
         waiting.commands.add(conditions, data, caller, batch_max)?;
         let was_announced = std::mem::replace(&mut waiting.are_commands_announced, true);
@@ -300,7 +301,7 @@ impl Slot {
 
     /// Adds a read; true if the driver must be notified.
     pub(super) fn add_read(&self, waiter: ReadWaiter) -> bool {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.reads.push(waiter);
         !std::mem::replace(&mut waiting.are_reads_announced, true)
     }
@@ -336,7 +337,7 @@ impl Slot {
         now: Time,
         has_room: impl Fn(Ready) -> bool,
     ) -> Option<(Commands, Sent)> {
-        let commands = &mut lock(&self.waiting).commands;
+        let commands = &mut self.waiting.lock().commands;
         has_room(self.ready(commands)?).then(|| commands.next(now))?
     }
 
@@ -356,7 +357,7 @@ impl Slot {
         is_committed: bool,
         timeout: Duration,
     ) -> bool {
-        let commands = &mut lock(&self.waiting).commands;
+        let commands = &mut self.waiting.lock().commands;
         let (was_full, carried) = (commands.pace.is_full(), is_committed.then_some(sent.cost));
         commands.pace.on_end(now, sent, carried, timeout);
         was_full && commands.ready().is_some()
@@ -369,20 +370,21 @@ impl Slot {
         data: &[u8],
         callers: Vec<Caller>,
     ) {
-        lock(&self.waiting)
+        self.waiting
+            .lock()
             .commands
             .retry_in_halves(conditions, data, callers);
     }
 
     /// Takes all queued reads.
     pub(super) fn take_reads(&self) -> Vec<ReadWaiter> {
-        std::mem::take(&mut lock(&self.waiting).reads)
+        std::mem::take(&mut self.waiting.lock().reads)
     }
 
     /// Called when the driver has taken all it can. Returns which commands are ready, and whether
     /// reads are waiting. If none are left, the next caller must notify the driver again.
     pub(super) fn settle(&self) -> (Option<Ready>, bool) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.are_commands_announced = !waiting.commands.is_empty();
         waiting.are_reads_announced = !waiting.reads.is_empty();
         (self.ready(&waiting.commands), waiting.are_reads_announced)
@@ -425,12 +427,12 @@ impl Slot {
     }
 
     pub(super) fn answers(&self) -> Option<Answers> {
-        lock(&self.answers).clone()
+        self.answers.lock().clone()
     }
 
     /// Only the first call has an effect, and only while the node runs.
     pub(super) fn set_answers(&self, answers: Answers) {
-        let mut known = lock(&self.answers);
+        let mut known = self.answers.lock();
         if known.is_none() && !self.queue.is_closed() {
             *known = Some(answers);
         }
@@ -445,22 +447,18 @@ impl Slot {
     /// Fails all waiting work, because the node has ended.
     pub(crate) fn close(&self) {
         self.queue.close();
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let mut failed = std::mem::take(&mut *waiting);
         // The task may still end a batch.
         waiting.commands.pace = std::mem::take(&mut failed.commands.pace);
         // The host's function may hold a handle, and would then keep itself alive.
-        let answers = lock(&self.answers).take();
+        let answers = self.answers.lock().take();
         drop((waiting, failed));
         // A panic of the host's destructor must not keep the driver from flushing the log.
         let _panicked = catch_unwind(AssertUnwindSafe(|| drop(answers)));
-        drop(lock(&self.work).take());
+        drop(self.work.lock().take());
         self.changed.notify(usize::MAX);
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// All state machines of a node: those of its log, and those that the host has opened.
@@ -471,7 +469,7 @@ pub(crate) struct Slots {
 
 impl Slots {
     pub(crate) fn get(&self, name: &MachineName) -> Arc<Slot> {
-        let mut all = lock(&self.all);
+        let mut all = self.all.lock();
         if let Some(slot) = all.get(name) {
             return slot.clone();
         }
@@ -491,12 +489,12 @@ impl Slots {
 
     /// The slot with this name, if the host has opened it.
     pub(super) fn find(&self, name: &MachineName) -> Option<Arc<Slot>> {
-        let slot = lock(&self.all).get(name).cloned();
+        let slot = self.all.lock().get(name).cloned();
         slot.filter(|slot| slot.is_open())
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Slot>> {
-        lock(&self.all).values().cloned().collect()
+        self.all.lock().values().cloned().collect()
     }
 
     /// Describes each state that has halted, is missing, or has been busy with one batch for

@@ -8,8 +8,8 @@ use std::io::{self, Read};
 use std::mem::DropGuard;
 use std::mem::take;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_channel::oneshot;
@@ -27,7 +27,7 @@ use super::commands::{self, CommandWaiter};
 use super::depth::Shallow;
 use super::driving::Call;
 use super::pace::Sent;
-use super::slot::{Fetched, Opened, Queue, ReadWaiter, SharedReplica, Slot, Work, lock};
+use super::slot::{Fetched, Opened, Queue, ReadWaiter, SharedReplica, Slot, Work};
 use super::transfer;
 use crate::error::Error;
 use crate::event::ClusterEvent;
@@ -186,7 +186,7 @@ impl<M: StateMachine> Task<M> {
             if waiting.is_empty() {
                 continue;
             }
-            *lock(&self.slot.busy_since) = Some(context.runtime.now());
+            *self.slot.busy_since.lock() = Some(context.runtime.now());
             let is_on_disk = self.storage.on_disk.is_some();
             let (mut batch, is_long) = match is_on_disk {
                 true => (take(&mut waiting).into(), true),
@@ -220,7 +220,7 @@ impl<M: StateMachine> Task<M> {
             } else {
                 self.perform(batch)
             };
-            *lock(&self.slot.busy_since) = None;
+            *self.slot.busy_since.lock() = None;
             let have_readers_waited = is_on_disk && self.slot.turns.give_back();
             let Results {
                 replies,
@@ -293,7 +293,7 @@ impl<M: StateMachine> Task<M> {
     pub(super) fn perform(&mut self, batch: Vec<Work>) -> Results {
         let mut results = Results::default();
         let shared = self.replica.clone();
-        let write = || shared.write().unwrap_or_else(PoisonError::into_inner);
+        let write = || shared.write();
         let mut replica = write();
         let mut batch = batch.into_iter();
         while let Some(work) = batch.next() {
@@ -324,7 +324,7 @@ impl<M: StateMachine> Task<M> {
                     self.attempt(&mut results, |it, _| it.commit(&mut replica, applied));
                     // Only this task changes the state. Others read it while it is saved.
                     drop(replica);
-                    let shared = shared.read().unwrap_or_else(PoisonError::into_inner);
+                    let shared = shared.read();
                     self.attempt(&mut results, |it, results| it.keep(&shared, work, results));
                     drop(shared);
                     replica = write();
@@ -577,11 +577,7 @@ async fn send_when_safe<S: Runtime>(
 ) {
     let apart = kept_apart(&bytes);
     let last = saved_index(apart.map_or(&bytes, |it| it.head)).unwrap_or(index);
-    while context
-        .published
-        .view()
-        .is_none_or(|it| it.status.applied < last)
-    {
+    while !context.published.is(|it| it.status.applied >= last) {
         context.tasks.pause(LOG_CHECK_INTERVAL).await;
         if slot.halted.get().is_some() || context.mailbox.is_closed() {
             return;

@@ -427,14 +427,14 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
 ) -> Result<(), Error> {
-    if context.published.view().is_some_and(|it| it.has_left) {
+    if context.published.is(|it| it.has_left) {
         return Ok(());
     }
     let mut slots = context.machines.all();
     let is_here = |it: &Slot| !it.is_missing.load(Ordering::Relaxed);
     slots.retain(|it| it.is_on_disk.load(Ordering::Relaxed) && is_here(it));
-    let (view, me) = (|| context.published.view(), context.name.node);
-    let is_only_voter = || view().is_some_and(|it| it.status.voters.is_only(me));
+    let (published, me) = (&context.published, context.name.node);
+    let is_only_voter = || published.is(|it| it.status.voters.is_only(me));
     let held = async {
         let end = context.runtime.now() + context.leave_timeout;
         if !slots.is_empty() {
@@ -461,7 +461,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 let (_, since) = refused.filter(|(it, _)| *it == next).unwrap_or((next, now));
                 let is_fetching = holding == Holding::Fetches;
                 refused = Some((next, if is_fetching { now } else { since }));
-                if view().is_some_and(|it| it.status.has_quorum) {
+                if published.is(|it| it.status.has_quorum) {
                     quorum_seen_at = now;
                 }
                 // Without a quorum, no member can confirm that its state is current.
@@ -551,7 +551,7 @@ fn dependent_voter<S: Runtime>(context: &NodeContext<S>) -> Option<NodeId> {
 }
 
 fn is_majority<S: Runtime>(context: &NodeContext<S>, holders: &BTreeSet<NodeId>) -> bool {
-    context.published.view().is_some_and(|view| {
+    context.published.is(|view| {
         let verdict = view.status.voters.tally(|it| Some(holders.contains(&it)));
         verdict == Verdict::Won
     })

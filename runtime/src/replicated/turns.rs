@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use event_listener::Event;
 
+use crate::sync::wait_until;
+
 #[derive(Default)]
 pub(super) struct Turns {
     /// The task has its turn, or waits for the current readers to finish.
@@ -31,13 +33,8 @@ impl Drop for Reading {
 }
 
 async fn until_zero(count: &AtomicUsize, is_zero: &Event) {
-    loop {
-        let notified = is_zero.listen();
-        if count.load(Ordering::SeqCst) == 0 {
-            return;
-        }
-        notified.await;
-    }
+    let check = || (count.load(Ordering::SeqCst) == 0).then_some(());
+    wait_until(is_zero, check).await;
 }
 
 impl Turns {

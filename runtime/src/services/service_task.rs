@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use async_channel::Sender;
@@ -31,6 +31,7 @@ use crate::participant::AnyParticipant;
 use crate::replicated::transfer;
 use crate::replicated::transfer::messages::STATES;
 use crate::runtime::Runtime;
+use crate::sync::Mutex;
 use crate::yielding::yield_now;
 
 /// Events stepped before the task lets others run.
@@ -54,8 +55,7 @@ const SESSIONS: u8 = 1;
 
 /// Steps the machines until the node stops.
 pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
-    let inbox = context.services.inbox.lock();
-    let Some(inbox) = inbox.unwrap_or_else(PoisonError::into_inner).take() else {
+    let Some(inbox) = context.services.inbox.lock().take() else {
         return;
     };
     recover(&context, inbox.participant.clone());
@@ -66,8 +66,8 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
         context: context.clone(),
         participant: inbox.participant.clone(),
         machines: Arc::new(ServiceMachines {
-            transactions: Transactions::new(me).into(),
-            sessions: Sessions::new(me).into(),
+            transactions: Mutex::new(Transactions::new(me)),
+            sessions: Mutex::new(Sessions::new(me)),
         }),
         first_ticket: u64::from_le_bytes(random) >> 1,
         ends: BTreeMap::new(),
@@ -76,7 +76,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
         next_warning: Time::ZERO,
     };
     let services = &context.services;
-    *services.source() = Source::Running(task.machines.clone());
+    *services.source.lock() = Source::Running(task.machines.clone());
     let mut timer = ResettableTimer::new(&context.runtime);
     loop {
         let due = async {
@@ -105,7 +105,7 @@ pub(crate) async fn run<S: Runtime>(context: Arc<NodeContext<S>>, me: Peer) {
     }
     let sessions = services.sessions(context.runtime.now());
     let stopped = Source::Stopped(services.transactions(), sessions);
-    *services.source() = stopped;
+    *services.source.lock() = stopped;
 }
 
 /// Asks the host for the transactions that its previous process left prepared.

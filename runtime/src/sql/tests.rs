@@ -581,7 +581,7 @@ fn random_text_neither_panics_nor_is_kept_beyond_the_bound() {
     }
     for analyser in &analysers {
         for part in analyser.texts.iter().chain(&analyser.shapes) {
-            let part = part.lock().expect("nobody panicked");
+            let part = part.lock();
             let texts = part.new.keys().chain(part.old.keys());
             let bytes: usize = texts.map(|text| text.len() + ENTRY_BYTES).sum();
             assert!(bytes <= PART_BYTES_MAX, "{bytes}");

@@ -1,26 +1,22 @@
 //! The connections to a peer: the open ones, the carrier of the session, and their counters.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use quorate_core::id::LinkId;
 use quorate_core::transport::Stats;
 
 use super::super::secure_link::{SecureLink, Stage};
-use super::{Links, Peer};
+use super::Peer;
 
 impl Peer {
-    fn links(&self) -> MutexGuard<'_, Links> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The address of its last connection, whichever side dialled.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.lock().traffic.address()
     }
 
     pub(crate) fn add(&self, connection: Arc<SecureLink>, address: SocketAddr) {
-        let mut links = self.links();
+        let mut links = self.links.lock();
         links.open.push(connection);
         // Under the lock, so that the session learns of its connections in order.
         let mut state = self.lock();
@@ -32,7 +28,7 @@ impl Peer {
 
     /// Removes an ended connection. `is_lost` means that this node did not close it.
     pub(crate) fn remove(&self, link: LinkId, is_lost: bool) {
-        let mut links = self.links();
+        let mut links = self.links.lock();
         let Some(at) = links.open.iter().position(|open| open.id() == link) else {
             return;
         };
@@ -47,7 +43,7 @@ impl Peer {
 
     /// Bytes over all connections so far.
     pub(crate) fn link_stats(&self) -> Stats {
-        let links = self.links();
+        let links = self.links.lock();
         let mut sum = links.past;
         for connection in &links.open {
             let stats = connection.stats();
@@ -58,12 +54,12 @@ impl Peer {
     }
 
     pub(crate) fn connections(&self) -> Vec<Arc<SecureLink>> {
-        self.links().open.clone()
+        self.links.lock().open.clone()
     }
 
     /// Whether there is a connection that is not about to end.
     pub(crate) fn is_connected(&self) -> bool {
-        self.links().open.iter().any(|open| open.is_open())
+        self.links.lock().open.iter().any(|open| open.is_open())
     }
 
     /// The connection that carries the session.

@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::iter::from_fn;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use quorate_core::transport::{Priority, WaiterKey};
+
+use crate::sync::Mutex;
 
 type Classes = [BTreeMap<WaiterKey, Waker>; Priority::ALL.len()];
 
@@ -21,13 +22,13 @@ pub(super) struct SenderWakers(Mutex<Classes>);
 impl SenderWakers {
     /// A sender calls this before each attempt, so that it misses no room.
     pub(super) fn register(&self, key: WaiterKey, waker: &Waker) {
-        let _replaced = self.lock()[key.priority().index()].insert(key, waker.clone());
+        let _replaced = self.0.lock()[key.priority().index()].insert(key, waker.clone());
     }
 
     /// A sender leaves the line, and wakes the first one that sleeps in its class.
     pub(super) fn leave(&self, key: WaiterKey) {
         let (_own, first) = {
-            let class = &mut self.lock()[key.priority().index()];
+            let class = &mut self.0.lock()[key.priority().index()];
             (class.remove(&key), class.pop_first())
         };
         if let Some((_, waker)) = first {
@@ -38,14 +39,10 @@ impl SenderWakers {
     /// Wakes the first `count` senders of each class.
     pub(super) fn wake(&self, count: usize) {
         let mut woken = Vec::new();
-        for class in self.lock().iter_mut() {
+        for class in self.0.lock().iter_mut() {
             woken.extend(from_fn(|| class.pop_first()).take(count));
         }
         woken.into_iter().for_each(|(_, waker)| waker.wake());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Classes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,6 @@
 //! The messages for transferring large states, and the transfers in progress.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 
 use async_channel::{Receiver, Sender};
 use futures_channel::oneshot;
@@ -10,7 +9,7 @@ use quorate_core::payload::Payload;
 use quorate_core::wire::codec;
 use serde::{Deserialize, Serialize};
 
-use crate::replicated::slot::lock;
+use crate::sync::Mutex;
 
 /// The first byte of these messages, which distinguishes them from those of other services.
 pub(crate) const STATES: u8 = 2;
@@ -92,7 +91,7 @@ pub(super) struct Fetch<'a>(&'a Transfers, NodeId);
 
 impl Drop for Fetch<'_> {
     fn drop(&mut self) {
-        lock(&self.0.sources).remove(&self.1);
+        self.0.sources.lock().remove(&self.1);
     }
 }
 
@@ -107,14 +106,14 @@ pub(super) enum Job {
 impl Transfers {
     pub(super) fn expect(&self, ticket: u64, from: NodeId) -> oneshot::Receiver<Answer> {
         let (answer, answered) = oneshot::channel();
-        let mut asked = lock(&self.asked);
+        let mut asked = self.asked.lock();
         asked.retain(|_, (_, waiter)| !waiter.is_canceled());
         asked.insert(ticket, (from, answer));
         answered
     }
 
     pub(super) fn on_answer(&self, from: NodeId, ticket: u64, answer: Answer) {
-        let mut asked = lock(&self.asked);
+        let mut asked = self.asked.lock();
         if asked.get(&ticket).is_some_and(|(node, _)| *node == from)
             && let Some((_, waiter)) = asked.remove(&ticket)
         {
@@ -125,7 +124,7 @@ impl Transfers {
     /// Begins to serve a node, until the receiver is dropped; `None` if that exceeds a limit (I3).
     /// It ends the jobs for earlier boots of that node.
     pub(super) fn begin(&self, from: NodeId, boot: u64, job: Job) -> Option<Receiver<u64>> {
-        let mut served = lock(&self.served);
+        let mut served = self.served.lock();
         served.retain(|(node, _), it| !it.next.is_closed() && (*node != from || it.boot >= boot));
         let given = served.keys().filter(|it| it.1 == Job::Give).count();
         let is_full = job == Job::Give && given >= GIVEN_MAX;
@@ -141,13 +140,13 @@ impl Transfers {
     /// Begins to fetch a state from a node; `None` while another one is fetched from it. `Next`
     /// names no state, so the last requests of one transfer would get the first parts of the next.
     pub(super) fn fetch_from(&self, node: NodeId) -> Option<Fetch<'_>> {
-        let is_free = lock(&self.sources).insert(node);
+        let is_free = self.sources.lock().insert(node);
         is_free.then(|| Fetch(self, node))
     }
 
     /// Passes a request for a part to its transfer. Returns whether the transfer accepted it.
     pub(super) fn on_next(&self, from: NodeId, ticket: u64) -> bool {
-        let served = lock(&self.served);
+        let served = self.served.lock();
         let job = served.get(&(from, Job::Give));
         job.is_some_and(|it| it.next.try_send(ticket).is_ok())
     }
@@ -211,6 +210,6 @@ mod tests {
         assert_matches!(answer.try_recv(), Ok(Some(Answer::Held)));
         drop(transfers.expect(8, NodeId(2)));
         let _waits = transfers.expect(9, NodeId(2));
-        assert_eq!(lock(&transfers.asked).len(), 1, "nobody waits for 8");
+        assert_eq!(transfers.asked.lock().len(), 1, "nobody waits for 8");
     }
 }
