@@ -13,7 +13,7 @@ data:
     [http]
     listen = "0.0.0.0:7080"
 ---
-# Only for the nodes themselves: they must find each other before they are ready.
+# The addresses of all pods. The nodes must find each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,7 +25,7 @@ spec:
   ports:
     - { name: nodes, port: 7000 }
 ---
-# For a `Client`, which keeps the addresses that it was given: this one outlasts the pods.
+# For `Client::connect`, which keeps the addresses that it was given: this one outlasts the pods.
 apiVersion: v1
 kind: Service
 metadata:

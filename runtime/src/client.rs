@@ -24,9 +24,9 @@ use quorate_core::time::Time;
 use quorate_core::transport::{Config as TransportConfig, Priority};
 use quorate_core::wire::codec;
 
-use self::addresses::Addresses;
+use self::addresses::{Addresses, lookup_of};
 use crate::access::Access;
-use crate::discovery::lookup::{Found, LOOKUP_TIMEOUT, Lookup};
+use crate::discovery::lookup::LOOKUP_TIMEOUT;
 use crate::error::Error;
 use crate::event::{ClusterEvent, EventBus};
 use crate::handle::Applied;
@@ -73,7 +73,8 @@ const HEAD_START_DIVISOR: u32 = 10;
 /// A node that is cut off or removed still answers, but commits no proposal and confirms no read.
 /// When such calls have not succeeded for `transport.idle_timeout`, the next one first asks whether
 /// the node has a quorum. If not, a client with names or several addresses breaks the connection
-/// itself, and other calls under way fail. This check can add `idle_timeout` to the timeout of a call.
+/// itself, and other calls under way fail. This check can add `idle_timeout` to the timeout of a
+/// call.
 ///
 /// If the identity comes from [`Identity::load`] and was not restricted in code, each new
 /// connection uses the files as they are then, so a renewed certificate needs no restart.
@@ -162,7 +163,7 @@ impl<S: Runtime> Client<S> {
     ) -> Result<Self, Error> {
         let names = Vec::from_iter(names);
         let shown = format!("{names:?}");
-        let lookup = Lookup::new(move || resolve(&names));
+        let lookup = lookup_of(names);
         let found = lookup.run(&S::default(), LOOKUP_TIMEOUT).await;
         let mut addresses = Addresses::fixed(found.map_err(|error| Error::Unresolved {
             names: shown,
@@ -647,18 +648,6 @@ impl<S: Runtime> Client<S> {
         });
         attempt.result().await.unwrap_or(Err(Error::Stopped))
     }
-}
-
-/// Returns the addresses of all names that resolve. Fails only if that gives none. Blocks.
-fn resolve(names: &[impl ToSocketAddrs]) -> Found {
-    let (mut found, mut failure) = (Vec::new(), None);
-    for name in names {
-        match name.to_socket_addrs() {
-            Ok(addresses) => found.extend(addresses),
-            Err(error) => failure = Some(error),
-        }
-    }
-    failure.filter(|_| found.is_empty()).map_or(Ok(found), Err)
 }
 
 /// Races the TLS handshakes with the addresses, each with a head start over the next. Only one

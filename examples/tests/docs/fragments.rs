@@ -37,6 +37,12 @@ mod discovery {
         manager.start().await?;
         Ok(())
     }
+
+    async fn connect(identity: Identity) -> Outcome {
+        let client =
+            Client::connect_by_name(&identity, ["db-headless:7000"], TransportConfig::LAN).await?;
+        Ok(())
+    }
 }
 
 mod failover {

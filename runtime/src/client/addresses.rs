@@ -1,9 +1,26 @@
 //! The addresses of a client, and the order in which it tries them.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
 use crate::discovery::lookup::Lookup;
+use crate::sync::Mutex;
+
+/// A lookup of all names. One that does not resolve keeps its last addresses.
+pub(super) fn lookup_of(names: Vec<impl ToSocketAddrs + Send + Sync + 'static>) -> Lookup {
+    let known = Mutex::new(vec![Vec::new(); names.len()]);
+    Lookup::new(move || {
+        let mut failure = None;
+        for (nth, name) in names.iter().enumerate() {
+            match name.to_socket_addrs().map(Vec::from_iter) {
+                Ok(addresses) => known.lock()[nth] = addresses,
+                Err(error) => failure = Some(error),
+            }
+        }
+        let found = known.lock().concat();
+        failure.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+    })
+}
 
 #[derive(Clone, Default)]
 pub(super) struct Addresses {
@@ -38,9 +55,9 @@ impl Addresses {
     /// and the node of the last connection stays last.
     pub(super) fn update(&mut self, found: Vec<SocketAddr>) {
         self.rotate(self.last);
-        self.all
-            .retain(|it| found.contains(it) || !self.configured.contains(it));
-        let end = self.all.pop();
+        let is_current = |it: &SocketAddr| found.contains(it) || !self.configured.contains(it);
+        let end = self.all.pop().filter(is_current);
+        self.all.retain(is_current);
         for &address in &found {
             if !self.all.contains(&address) && Some(address) != end {
                 self.all.push(address);
@@ -69,5 +86,7 @@ mod tests {
         addresses.last = 2;
         addresses.update(at(&[2, 3, 4, 5]));
         assert_eq!(addresses.all, at(&[4, 3, 9, 5, 2]));
+        addresses.update(at(&[6]));
+        assert_eq!(addresses.all, at(&[9, 6]));
     }
 }

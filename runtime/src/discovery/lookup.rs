@@ -33,29 +33,29 @@ impl Lookup {
         }
     }
 
-    /// Returns at least one address. If the answer comes after `limit`, the next call uses it.
+    /// Returns at least one address. An answer that comes after `limit` is used by the next call,
+    /// unless that gets a newer one.
     pub(crate) async fn run<S: Runtime>(&self, runtime: &S, limit: Duration) -> Found {
         let running = self.answer.sender_count() - 1;
         // A lookup that has failed late was already counted, as a timeout.
         let late = iter::from_fn(|| self.answers.try_recv().ok());
-        if let Some(found) = late.filter(Result::is_ok).last() {
-            let _cannot_be_full = self.answer.try_send(found);
-        } else if running < LOOKUPS_MAX {
+        let late = late.filter_map(Result::ok).last();
+        if running < LOOKUPS_MAX {
             let (resolve, answer) = (self.resolve.clone(), self.answer.clone());
             // A lookup cannot be cancelled, and tokio waits for its blocking work at shutdown.
             thread::Builder::new()
                 .name("quorate-dns".into())
                 .spawn(move || answer.try_send(resolve()))?;
         }
-        match runtime.within(limit, self.answers.recv()).await {
-            Some(Ok(Ok(found))) if found.is_empty() => {
-                Err(io::Error::other("the name has no address"))
-            }
-            Some(Ok(found)) => found,
-            Some(Err(_)) | None => {
-                let reason = format!("the resolver has not answered within {limit:?}");
-                Err(io::Error::new(io::ErrorKind::TimedOut, reason))
-            }
+        let answer = runtime.within(limit, self.answers.recv()).await;
+        let found = answer.and_then(Result::ok).unwrap_or_else(|| {
+            let reason = format!("the resolver has not answered within {limit:?}");
+            Err(io::Error::new(io::ErrorKind::TimedOut, reason))
+        });
+        let found = found.or_else(|error| late.ok_or(error))?;
+        match found.is_empty() {
+            true => Err(io::Error::other("the name has no address")),
+            false => Ok(found),
         }
     }
 }

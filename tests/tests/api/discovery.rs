@@ -1,22 +1,25 @@
 //! Nodes that find their cluster by names and by announcements on the LAN, on both runtimes.
 
+use std::assert_matches;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::sync::Arc;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_runtime::core::node::{Command, Event};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    ClusterEvent, ClusterNetworkManager, Discovery, Multicast, NodeId, Recording, SeedName, State,
-    recordings, replay_file,
+    Client, ClusterEvent, ClusterNetworkManager, Discovery, Error, Multicast, NodeId, Recording,
+    SeedName, State, TransportConfig, recordings, replay_file,
 };
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{
     CLUSTER, POLL_INTERVAL, TIMEOUT, TestCluster, event, leader, members, with_timeout,
 };
 use quorate_tokio::TokioRuntime;
+
+use crate::identities::identity;
 
 /// Discovery that resolves the seed `name` every second.
 fn by_name(name: &str) -> Discovery {
@@ -96,6 +99,64 @@ async fn localhost_is_resolved_like_any_name<S: Runtime>() {
     for manager in [second, first] {
         manager.shutdown().await;
     }
+}
+
+/// A name whose address the test sets.
+#[derive(Clone, Debug, Default)]
+struct Name(Arc<Mutex<Option<SocketAddr>>>);
+
+impl Name {
+    fn set(&self, address: Option<SocketAddr>) {
+        *self.0.lock().expect("nobody panicked") = address;
+    }
+}
+
+impl ToSocketAddrs for Name {
+    type Iter = std::iter::Once<SocketAddr>;
+
+    fn to_socket_addrs(&self) -> io::Result<Self::Iter> {
+        let address = *self.0.lock().expect("nobody panicked");
+        (address.map(std::iter::once)).ok_or(io::Error::other("no such name"))
+    }
+}
+
+async fn client_follows_a_name_to_a_node_that_has_moved<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (identity, name) = (identity(&test_cluster, "client-shop"), Name::default());
+    let other = Name::default();
+    let names = || [other.clone(), name.clone()];
+    let connect = || Client::<S>::connect_by_name(&identity, names(), TransportConfig::LAN);
+    assert_matches!(
+        connect().await,
+        Err(Error::Unresolved { reason, .. }) if reason == "no such name"
+    );
+
+    let node = test_cluster.started::<S>(1, 1).await;
+    let old = node.local_addr();
+    name.set(old);
+    let client = connect().await.expect("it is let in");
+    node.shutdown().await;
+    // A name that does not resolve keeps its address.
+    name.set(None);
+    other.set(Some(unused_address()));
+    let tried = async {
+        loop {
+            if let Err(Error::NotConnected { tried }) = client.status().await
+                && tried.len() == 2
+            {
+                return tried;
+            }
+        }
+    };
+    let tried = with_timeout(&S::default(), "a failed dial", tried).await;
+    assert!(tried.iter().any(|it| Some(it.0) == old), "{tried:?}");
+
+    let node = test_cluster.started::<S>(1, 1).await;
+    name.set(node.local_addr());
+    let answered = async { while client.status().await.is_err() {} };
+    with_timeout(&S::default(), "an answer", answered).await;
+    node.shutdown().await;
 }
 
 #[tokio::test]
@@ -359,6 +420,7 @@ on_both_runtimes!(
     late_learner_is_found_after_the_others_have_moved,
     seed_name_is_resolved_until_a_member_answers,
     localhost_is_resolved_like_any_name,
+    client_follows_a_name_to_a_node_that_has_moved,
     stopped_cluster_finds_itself_without_its_seed,
     nodes_of_a_lan_find_each_other,
     announcement_of_unknown_node_is_dialled_once,
