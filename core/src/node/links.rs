@@ -17,7 +17,8 @@
 //! * I4: a handshake alone does not take the messages away from an established direct connection. A
 //!   member that is dialled can pipe the bytes to a third node, and drop them after the handshake.
 //!   So a dial of another address does not replace it, and the end that accepts a connection sends
-//!   over both until the dialler has used the new one.
+//!   over both until the dialler has used the new one. A forwarded proposal and its answer take
+//!   only the old one.
 //!
 //! A rejection clears the address of the node, or each message to it would dial it again. Only an
 //! explicit `Dial` reaches it then.
@@ -33,6 +34,7 @@ use core::net::SocketAddr;
 use core::time::Duration;
 
 use super::Action;
+use crate::control::Message::{Answer, Forward};
 use crate::health::Relay;
 use crate::id::{LinkId, NodeId, Peer};
 use crate::id_map::{IdMap, IdSet};
@@ -339,14 +341,6 @@ impl Links {
         let is_rival = |it: &Arrival| dialed && it.address != address || new.is_detour();
         let rival = route.previous.filter(is_rival).or(old);
         let settled = rival.map_or(Settled::KeepNew, |it| settle(me, new, it, is_established));
-        if let Some(old) = rival.filter(|it| dialed && is_established && it.relay.is_none()) {
-            // The other end sends copies, and a forwarded proposal must not arrive twice.
-            match settled {
-                Settled::KeepOld => _ = self.nodes.remove(&link),
-                Settled::KeepNew => _ = self.nodes.remove(&old.link),
-                Settled::KeepBoth | Settled::Detour => {}
-            }
-        }
         match settled {
             Settled::KeepOld => {
                 out.push(hang_up(link));
@@ -564,9 +558,17 @@ impl Links {
             return;
         };
         if let Some(active) = route.active() {
-            let previous = route.connections.as_ref().and_then(|it| it.previous);
-            let copy = previous.map(|it| Action::send(it.link, to, message.clone()));
-            out.extend(copy.map(Output::Act));
+            if let Some(previous) = route.connections.as_ref().and_then(|it| it.previous) {
+                out.push(Output::Act(Action::send(
+                    previous.link,
+                    to,
+                    message.clone(),
+                )));
+                // `Busy` is certain only if the leader sees one proposal, and refuses it once.
+                if let Message::Control(Forward(_) | Answer(_)) = message {
+                    return;
+                }
+            }
             out.push(Output::Act(Action::send(active.link, to, message)));
             return;
         }
@@ -635,9 +637,12 @@ fn hang_up(link: LinkId) -> Output {
 
 #[cfg(test)]
 mod tests {
+    use alloc::sync::Arc;
     use core::assert_matches;
 
     use super::*;
+    use crate::control;
+    use crate::id::{ClientId, RequestId};
     use crate::membership::{self, Nack};
     use crate::seed::{Seed, Stream};
 
@@ -868,7 +873,6 @@ mod tests {
                     *at = address(9);
                 }
                 assert_eq!(hung_up(&step(&mut one, 2000, piped)), [link]);
-                assert_eq!(one.node(LinkId(link)), None, "its messages are copies");
                 let out = step(&mut two, 2000, arriving(link, 1, 1, false, relay));
                 assert!(!hung_up(&out).contains(&1));
                 assert_eq!(links_of(&mut one, 2), [1]);
@@ -890,6 +894,23 @@ mod tests {
             }
             assert_eq!(links_of(&mut two, 1), [1]);
         }
+    }
+
+    #[test]
+    fn forwarded_proposal_is_not_copied_to_a_second_connection() {
+        let mut links = links(2);
+        step(&mut links, 0, up(1, 1, 1, false));
+        step(&mut links, 5000, up(2, 1, 1, false));
+        assert_eq!(step(&mut links, 5001, send(1, 7)).len(), 2);
+        let envelope = Arc::new(control::Envelope {
+            client: ClientId(1),
+            request: RequestId(1),
+            command: control::Command::Barrier,
+        });
+        let forward = Forward(control::Forward { envelope });
+        let (to, message) = (NodeId(1), Message::Control(forward));
+        let once = Output::Act(Action::send(LinkId(1), to, message.clone()));
+        assert_eq!(step(&mut links, 5002, Input::Send { to, message }), [once]);
     }
 
     #[test]
