@@ -100,7 +100,7 @@ settings! {
         /// take effect. It must exceed `forward_interval`.
         proposal_timeout: Duration = secs(10), wan secs(30); ms(10) => secs(3600);
         /// Proposals of this node that may wait at a time.
-        proposals_max: usize = 4096; 1 => 65_535;
+        proposals_max: usize = 4096; 1 => 60_000;
         /// How long this node may act on a role after it last asked whether it still holds it. An
         /// exclusive role moves when its holder has not asked for 1.1 times its lease. A shorter
         /// lease moves it sooner, also from a holder that is only slow. Nodes may differ in it.
