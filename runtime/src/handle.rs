@@ -49,8 +49,9 @@ use crate::sync::Mutex;
 use crate::tls::Settings;
 
 /// The handle through which the host (your application) runs one node of a cluster. Clones refer to
-/// the same node, and handles of roles and states count as clones. When the last one is dropped,
-/// the node stops in the background: await [`shutdown`](Self::shutdown) before you start it anew.
+/// the same node, and handles of roles, states and sessions count as clones. When the last one is
+/// dropped, the node stops in the background: await [`shutdown`](Self::shutdown) before you start
+/// it anew.
 pub struct ClusterNetworkManager<S: Runtime> {
     inner: Arc<Inner<S>>,
 }

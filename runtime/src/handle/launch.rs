@@ -57,14 +57,19 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`StartError`]. `start` may be called again, except after `AlreadyStarted`, `Stopped` and
     /// `Halted`.
     pub async fn start(&self) -> Result<(), StartError> {
-        let setup = self
-            .inner
-            .setup
-            .lock()
-            .take()
-            .ok_or(StartError::AlreadyStarted)?;
-        // A start that fails or is dropped leaves the setup to the next one.
-        let mut setup = DropGuard::new(setup, |unused| *self.inner.setup.lock() = Some(unused));
+        let setup = self.inner.setup.lock().take();
+        let setup = setup.ok_or_else(|| match self.inner.is_stopped.load(Ordering::Relaxed) {
+            true => StartError::Stopped,
+            false => StartError::AlreadyStarted,
+        })?;
+        // A start that fails or is dropped leaves the setup to the next one. After a shutdown
+        // there is no next one, and the setup would keep the log locked.
+        let mut setup = DropGuard::new(setup, |unused| {
+            let mut slot = self.inner.setup.lock();
+            if !self.inner.is_stopped.load(Ordering::Relaxed) {
+                *slot = Some(unused);
+            }
+        });
         // The port may belong to a node that was dropped, and that needs this thread to stop.
         let prepared = yield_on_error::<S, _, _>(self.prepare(&mut setup).await).await?;
         let started = self.launch_unless_stopped(DropGuard::dismiss(setup), prepared)?;

@@ -312,7 +312,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         // The inbox keeps an unread request when the node stops.
         let answered = match self.context() {
             Ok(context) => context.tasks.until_stopped(answered.recv()).await,
-            Err(_) => Some(answered.recv().await),
+            Err(_not_started) => {
+                let mut events = self.subscribe_to_events();
+                let stopped = async {
+                    while events.next().await.is_some() {}
+                    None
+                };
+                or(async { Some(answered.recv().await) }, stopped).await
+            }
         };
         let answered = answered.and_then(Result::ok);
         answered.ok_or_else(|| self.stop_reason())

@@ -285,6 +285,31 @@ fn node_does_not_run_when_it_is_stopped_while_it_starts() {
     });
 }
 
+#[test]
+fn start_that_is_dropped_after_a_shutdown_unlocks_the_log() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let mut process = tokio::runtime::Builder::new_current_thread();
+    let process = process.enable_all().max_blocking_threads(1).build();
+    process.expect("a runtime").block_on(async {
+        let node: ClusterNetworkManager = test_cluster.node(1, 1).build().await.expect("a node");
+        let mut start = Box::pin(node.start());
+        // One thread runs the blocking work in order, so each poll performs one call of the disk.
+        while !test_cluster.home(1).join("data/quorate.lock").exists() {
+            let (resume, resumed) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || resumed.recv());
+            assert!(poll_once(&mut start).await.is_none());
+            drop(resume);
+            tokio::task::spawn_blocking(|| ()).await.expect("no panic");
+        }
+        node.shutdown().await;
+        drop(start);
+        let next = test_cluster.started::<TokioRuntime>(1, 1).await;
+        assert_matches!(node.start().await, Err(StartError::Stopped));
+        next.shutdown().await;
+    });
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn shutdown_may_be_called_at_any_time_and_again() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -880,13 +905,18 @@ async fn messages_end_with_a_node_that_never_started() {
 #[tokio::test]
 async fn request_to_itself_fails_when_the_node_stops() {
     let directory = tempfile::tempdir().expect("a directory");
-    let cluster = TestCluster::new(directory.path());
-    let node = cluster.started::<TokioRuntime>(1, 1).await;
+    let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
+    let node = builder.build().await.expect("a node");
     let hour = Duration::from_hours(1);
-    let mut asked = Box::pin(node.request(NodeId(1), b"x", MessagePriority::Normal, hour));
-    assert!(poll_once(&mut asked).await.is_none());
+    let ask = || Box::pin(node.request(NodeId(1), b"x", MessagePriority::Normal, hour));
+    let (mut before_start, mut after_start) = (ask(), ask());
+    assert!(poll_once(&mut before_start).await.is_none());
+    node.start().await.expect("it starts");
+    assert!(poll_once(&mut after_start).await.is_none());
     node.shutdown().await;
-    assert_eq!(poll_once(asked).await, Some(Err(Error::Stopped)));
+    assert_eq!(poll_once(after_start).await, Some(Err(Error::Stopped)));
+    let answer = with_timeout(&TokioRuntime::default(), "the request", before_start).await;
+    assert_eq!(answer, Err(Error::Stopped));
 }
 
 #[tokio::test]
