@@ -469,7 +469,9 @@ fn make_home(
         if matches!(holder, Holder::Node(_)) {
             create(&home.join(CONFIG_FILE), config, false)?;
         }
-        Ok(())
+        // The files are durable, but their names are not yet, nor those of a new CA.
+        let synced = sync_directory(&home).and_then(|()| sync_directory(out));
+        synced.map_err(|error| format!("cannot write {}: {error}", home.display()).into())
     };
     fill().inspect_err(|_| drop(fs::remove_dir_all(&home)))
 }
@@ -541,8 +543,12 @@ fn write_through_draft(
     let new = create(draft.as_ref(), contents, is_secret)?;
     let published = publish(draft.as_ref(), &new);
     let _may_be_renamed = fs::remove_file(&draft);
-    let synced = published.and_then(|()| File::open(file.with_file_name("."))?.sync_all());
+    let synced = published.and_then(|()| sync_directory(&file.with_file_name(".")));
     synced.map_err(|error| format!("cannot write {}: {error}", file.display()).into())
+}
+
+fn sync_directory(directory: &Path) -> io::Result<()> {
+    File::open(directory.join("."))?.sync_all()
 }
 
 fn read(file: &Path) -> Result<String> {
