@@ -13,20 +13,31 @@ use quorate_core::sessions;
 use crate::discovery::known_members;
 use crate::node_context::NodeContext;
 use crate::published_view::PublishedView;
+use crate::replicated::transfer::until_others_hold;
 use crate::runtime::Runtime;
 use crate::services::ServiceEvent;
+use crate::yielding::yield_on_error;
 
 /// How often the handover of the remaining sessions is retried.
 pub(crate) const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 
-/// Hands over sessions and exclusive roles, and leaves; `None` if the node has stopped.
+/// Waits up to `patience` until the other members hold the states on disk, hands over sessions and
+/// exclusive roles, and leaves; `None` if the node has stopped.
 ///
-/// A task does the work, so that a refused leave ends its drain even if the caller has given up.
-/// Callers share that task: a second task would mistake the first one's drain for a drain that the
-/// host began.
+/// A task does the handover, so that a refused leave ends its drain even if the caller has given
+/// up. Callers share that task: a second task would mistake the first one's drain for a drain that
+/// the host began.
 pub(crate) async fn leave<S: Runtime>(
     context: &Arc<NodeContext<S>>,
+    patience: Duration,
 ) -> Option<Result<Answer, Refusal>> {
+    if let Some(earlier) = context.leaving.running(&()) {
+        return earlier.result().await.flatten();
+    }
+    let held = until_others_hold(context, patience).await;
+    if let Err(refusal) = yield_on_error::<S, _, _>(held).await {
+        return Some(Err(refusal));
+    }
     let attempt = context.leaving.join((), |completer| {
         let shared = context.clone();
         context

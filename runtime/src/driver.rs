@@ -387,6 +387,12 @@ impl<S: Runtime> Driver<S> {
                 Event::Received { link, message }
             }
             DriverEvent::Persisted(lsn) => Event::Persisted(lsn),
+            DriverEvent::Dial { node, address } => {
+                let context = &self.parts.context;
+                let dial = connecting::dial(context.clone(), address, Some(node), false);
+                context.tasks.spawn(dial);
+                return None;
+            }
             DriverEvent::DiskStalled => Event::DiskStalled,
             DriverEvent::Halt { reason } => return Some(StopReason::Halted { reason }),
             DriverEvent::Shutdown => return Some(StopReason::Shutdown),

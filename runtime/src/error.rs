@@ -407,17 +407,6 @@ pub enum Error {
         /// The size of the state, in bytes.
         bytes: u64,
     },
-    /// This node cannot leave, because another member lacks one of its replicated states on disk
-    /// and is not fetching it or cannot store it, or because no other voter is alive to confirm
-    /// that it has the state. Without a quorum, no member can confirm that either. This is also the
-    /// result if no other voter has the state, and this node's copy has halted or is not open.
-    #[error("this node cannot leave: {node} may lack the replicated state `{name}`")]
-    StateMissing {
-        /// The name of the replicated state.
-        name: MachineName,
-        /// The member that lacks the state.
-        node: NodeId,
-    },
     /// The host of the node does not use the replicated state, or answers no questions about it, or
     /// the node is still fetching the state from another one.
     #[error("the host does not serve the replicated state `{name}`")]
@@ -502,7 +491,6 @@ impl Error {
             | Error::TakesNoRole { .. }
             | Error::NotServed { .. }
             | Error::TooLargeForBackup { .. }
-            | Error::StateMissing { .. }
             | Error::NoPage { .. }
             | Error::OtherType { .. }
             | Error::Panicked { .. }

@@ -42,6 +42,11 @@ pub(crate) enum DriverEvent {
     },
     /// A call from one of the host's state machines, or from a caller of one.
     Machine(Call),
+    /// Dials a member for a task that `connecting` itself may call.
+    Dial {
+        node: NodeId,
+        address: SocketAddr,
+    },
     DialFailed {
         address: SocketAddr,
         is_refused: bool,

@@ -35,6 +35,11 @@ impl<K: Ord, T: Clone> SingleFlight<K, T> {
         SingleFlight { attempts }
     }
 
+    pub(crate) fn running(&self, key: &K) -> Option<Attempt<T>> {
+        let attempt = self.attempts.lock().get(key).cloned();
+        attempt.filter(|it| !it.done.is_closed())
+    }
+
     /// Returns the running attempt for `key`. If there is none, calls `start` to begin one.
     pub(crate) fn join(&self, key: K, start: impl FnOnce(Completer<T>)) -> Attempt<T> {
         let mut attempts = self.attempts.lock();

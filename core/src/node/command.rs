@@ -326,6 +326,16 @@ pub enum Refusal {
     /// The node takes no snapshot, because one of its replicated states has halted.
     #[error("the replicated state `{0}` has halted at this node, so it takes no snapshots")]
     StateHalted(MachineName),
+    /// The node stays a member: another member may lack one of its replicated states on disk. That
+    /// member does not fetch the state or cannot store it, no voter can send it, or no quorum can
+    /// confirm that it is current. An operator also gets this while the member still fetches it.
+    #[error("this node cannot leave: {node} may lack the replicated state `{name}`")]
+    StateMissing {
+        /// The name of the replicated state.
+        name: MachineName,
+        /// The member that lacks the state.
+        node: NodeId,
+    },
 }
 
 fn fmt_not_confirmed(

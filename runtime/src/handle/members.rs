@@ -17,9 +17,7 @@ use crate::drain;
 use crate::error::Error;
 use crate::event::ClusterEvent;
 use crate::peer_refusal::PeerRefusal;
-use crate::replicated::transfer;
 use crate::runtime::Runtime;
-use crate::yielding::yield_on_error;
 
 /// How long a node that has left, or is removed, waits for a session or a transaction.
 const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,8 +38,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// bootstrapped the cluster, this returns `Ok` after `membership.join_timeout` even if no seed
     /// has answered, and [`health_check`](Self::health_check) reports which nodes are missing. The
     /// only voter of a cluster, for example after a recovery, also gets `Ok`: it needs no other
-    /// node. A call first waits for an earlier one to end. If the future is dropped after that, the
-    /// node keeps trying.
+    /// node. A call first waits for an earlier one, and for a [`leave`](Self::leave) that can no
+    /// longer be cancelled. If the future is dropped after that, the node keeps trying.
     ///
     /// # Errors
     /// [`Error::Refused`] when no seed answered within `membership.join_timeout`. The first node
@@ -51,8 +49,12 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// it looks like a second process with this certificate. The only voter ignores seeds with a
     /// log from before its recovery.
     pub async fn join_cluster(&self, mut seeds: Vec<SocketAddr>) -> Result<(), Error> {
-        let listens_on = self.running()?.listens_on;
-        seeds.retain(|seed| !is_own(listens_on, *seed));
+        let running = self.running()?;
+        // A leave cannot be cancelled, and would undo a join that came before its end.
+        if let Some(leave) = running.context.leaving.running(&()) {
+            leave.result().await;
+        }
+        seeds.retain(|seed| !is_own(running.listens_on, *seed));
         let answer = self.reach(Command::Join { seeds }).await;
         if answer.as_ref().is_err_and(has_found_no_member) {
             let status = self.status().await?;
@@ -220,12 +222,10 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// [`Error::Refused`] with `Refusal::StillVotes` when no node could replace this voter within
     /// `membership.leave_timeout`, and with `Refusal::OnlyBridge` when the other voters reach each
     /// other only through this node. It then stays a member, and counts as dead if you stop it
-    /// anyway. [`Error::StateMissing`] when another member cannot get a state on disk, or cannot
+    /// anyway. `Refusal::StateMissing` when another member cannot get a state on disk, or cannot
     /// confirm it for lack of a quorum. [`Error`] when the node is not running.
     pub async fn leave(&self) -> Result<(), Error> {
-        let context = self.context()?;
-        yield_on_error::<S, _, _>(transfer::until_others_hold(context).await).await?;
-        let answer = drain::leave(context).await;
+        let answer = drain::leave(self.context()?, Duration::MAX).await;
         let Answer::Left = answer.ok_or_else(|| self.stop_reason())?? else {
             return Err(Error::WrongAnswer);
         };

@@ -44,9 +44,9 @@ use self::messages::{Answer, Job, Message, PARTS_IN_FLIGHT, Request, Size, body_
 use super::slot::{Fetched, Opened, Slot};
 use crate::error::Error;
 use crate::free_space::leaves_free_space;
-use crate::link::connecting;
 use crate::link::peer::Peer;
 use crate::link::reassembly::SessionGeneration;
+use crate::mailbox::DriverEvent;
 use crate::node_context::NodeContext;
 use crate::private;
 use crate::runtime::Runtime;
@@ -307,8 +307,7 @@ async fn reach<S: Runtime>(context: &Arc<NodeContext<S>>, node: NodeId) -> io::R
         return Ok(peer);
     }
     if let Some(address) = context.address_of(node) {
-        let dial = connecting::dial(context.clone(), address, Some(node), false);
-        context.tasks.spawn(dial);
+        context.submit(DriverEvent::Dial { node, address }).await;
     }
     let reached = context.directory.wait_for(node);
     let reached = context.runtime.within(REACH_TIMEOUT, reached).await;
@@ -421,12 +420,13 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 /// still be fetching them, perhaps from here.
 ///
 /// # Errors
-/// [`Error::StateMissing`] when a member neither holds a state nor fetches it, when it cannot store
-/// it, when no voter can send it, when no other voter is alive, or when there is no quorum. Also
-/// the errors of [`until_members_are_known`].
+/// [`Refusal::StateMissing`] when a member neither holds a state nor fetches it, when it cannot
+/// store it, when no voter can send it, when no other voter is alive, when there is no quorum, or
+/// after `patience`. Also the errors of [`until_members_are_known`].
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
-) -> Result<(), Error> {
+    patience: Duration,
+) -> Result<(), Refusal> {
     if context.published.is(|it| it.has_left) {
         return Ok(());
     }
@@ -436,7 +436,8 @@ pub(crate) async fn until_others_hold<S: Runtime>(
     let (published, me) = (&context.published, context.name.node);
     let is_only_voter = || published.is(|it| it.status.voters.is_only(me));
     let held = async {
-        let end = context.runtime.now() + context.leave_timeout;
+        let began = context.runtime.now();
+        let end = began + context.leave_timeout;
         if !slots.is_empty() {
             until_members_are_known(context).await?;
         }
@@ -471,16 +472,16 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                     true => nobody_can_send(context, &slot).await,
                     false => is_late,
                 };
-                if is_hopeless || holding == Holding::CannotStore {
+                if is_hopeless || holding == Holding::CannotStore || now.since(began) >= patience {
                     let (name, node) = (slot.name.clone(), next.node);
-                    return Err(Error::StateMissing { name, node });
+                    return Err(Refusal::StateMissing { name, node });
                 }
                 context.runtime.sleep(CHECK_INTERVAL).await;
             }
             // All other voters are down, and may lack the state when they return.
             if let Some(node) = dependent_voter(context).filter(|_| holders.is_empty()) {
                 let name = slot.name.clone();
-                return Err(Error::StateMissing { name, node });
+                return Err(Refusal::StateMissing { name, node });
             }
         }
         Ok(())
@@ -507,7 +508,7 @@ async fn nobody_can_send<S: Runtime>(context: &Arc<NodeContext<S>>, slot: &Slot)
 ///
 /// # Errors
 /// [`Refusal::StillVotes`], like the leave itself, when no seed answers in time.
-async fn until_members_are_known<S: Runtime>(context: &NodeContext<S>) -> Result<(), Error> {
+async fn until_members_are_known<S: Runtime>(context: &NodeContext<S>) -> Result<(), Refusal> {
     let (began, timeout) = (context.runtime.now(), context.leave_timeout);
     while let Some(view) = context.published.view()
         && view.status.voters.is_only(context.name.node)
@@ -517,11 +518,11 @@ async fn until_members_are_known<S: Runtime>(context: &NodeContext<S>) -> Result
         match view.wait_for_members {
             Some(wait) if waited >= wait.min(timeout) => break,
             None if waited >= timeout => {
-                return Err(Error::Refused(Refusal::StillVotes {
+                return Err(Refusal::StillVotes {
                     leader: view.status.leader,
                     live: 0,
                     needed: 1,
-                }));
+                });
             }
             Some(_) | None => context.runtime.sleep(ASK_AGAIN).await,
         }

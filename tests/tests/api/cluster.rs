@@ -4,6 +4,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
+use futures_lite::future::poll_once;
 use quorate_runtime::runtime::Runtime;
 use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{
@@ -429,6 +430,19 @@ async fn node_that_leaves_is_not_declared_dead() {
     });
     assert_eq!(how.await, "left");
     assert_eq!(all[0].get_alive_members().await.expect("it runs").len(), 2);
+}
+
+#[tokio::test]
+async fn join_after_a_dropped_leave_ends_as_a_member() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three(&TestCluster::new(directory.path())).await;
+    let mut events = all[0].subscribe_to_events();
+    assert!(poll_once(all[2].leave()).await.is_none());
+    let joined = all[2].join_cluster(Vec::from_iter(all[0].local_addr()));
+    joined.await.expect("a member answered");
+    let left = |event| matches!(event, ClusterEvent::Left { .. }).then_some(());
+    event::<TokioRuntime, _>(&mut events, "its leave", left).await;
+    members(&all[0], 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1222,7 +1222,7 @@ async fn leave_fails_when_a_voter_cannot_store_a_large_state() {
 
     let left = with_timeout(&runtime, "the leave", one.manager.leave()).await;
     let (name, node) = (MachineName::new("large").expect("a name"), NodeId(3));
-    assert_eq!(left, Err(Error::StateMissing { name, node }));
+    assert_eq!(left, Err(Refusal::StateMissing { name, node }.into()));
 }
 
 /// Each of the two has the state, but only the witness stays.
@@ -1958,8 +1958,20 @@ async fn restarted_node_does_not_leave_with_the_only_copy_of_a_state() {
         let node = builder.build().await.expect("a node");
         node.start().await.expect("it starts");
         let left = node.leave().await;
-        assert_matches!(left, Err(Error::StateMissing { .. }));
+        assert_matches!(left, Err(Error::Refused(Refusal::StateMissing { .. })));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_cannot_make_the_only_copy_of_a_state_leave() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let (all, _state) = voters_with_one_copy(&cluster).await;
+    let operator = crate::identities::connect(&cluster, "operator-anna", &all[0]).await;
+    let left = operator
+        .ask(quorate_runtime::core::node::Command::Leave)
+        .await;
+    assert_matches!(left, Err(Error::Refused(Refusal::StateMissing { .. })));
 }
 
 /// n1 is the only voter, and has restarted with a large state that its host has not opened yet.
@@ -2003,7 +2015,7 @@ async fn restarted_only_voter_does_not_leave_with_a_state_that_a_forgotten_learn
     two.shutdown().await;
     let left = with_timeout(&TokioRuntime::default(), "leave", leave).await;
     let (name, node) = (MachineName::new("large").expect("a name"), NodeId(2));
-    assert_eq!(left, Err(Error::StateMissing { name, node }));
+    assert_eq!(left, Err(Refusal::StateMissing { name, node }.into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -2017,7 +2029,7 @@ async fn only_voter_does_not_wait_for_a_fetch_of_a_state_that_it_cannot_send() {
     let _fetches = open_large(&two).await;
     let left = with_timeout(&TokioRuntime::default(), "leave", one.leave()).await;
     let (name, node) = (MachineName::new("large").expect("a name"), NodeId(2));
-    assert_eq!(left, Err(Error::StateMissing { name, node }));
+    assert_eq!(left, Err(Refusal::StateMissing { name, node }.into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -2032,7 +2044,7 @@ async fn voter_does_not_wait_for_other_voters_to_fetch_a_state_that_it_cannot_se
     one.join_cluster(seeds).await.expect("it joins");
     members(&one, 3).await;
     let left = with_timeout(&TokioRuntime::default(), "leave", one.leave()).await;
-    assert_matches!(left, Err(Error::StateMissing { .. }));
+    assert_matches!(left, Err(Error::Refused(Refusal::StateMissing { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -2084,7 +2096,7 @@ async fn only_voter_does_not_leave_with_a_state_that_a_dead_member_may_lack() {
     .await;
     let left = with_timeout(&TokioRuntime::default(), "leave", one.leave()).await;
     let (name, node) = (MachineName::new("large").expect("a name"), NodeId(2));
-    assert_eq!(left, Err(Error::StateMissing { name, node }));
+    assert_eq!(left, Err(Refusal::StateMissing { name, node }.into()));
 }
 
 #[tokio::test]
@@ -2735,7 +2747,7 @@ async fn leave_with_a_state_on_disk_fails_soon_without_a_quorum() {
     let dies = |event| matches!(event, ClusterEvent::Died { .. }).then_some(());
     quorate_tests::cluster::event::<TokioRuntime, _>(&mut events, "its death", dies).await;
     let left = with_timeout(&TokioRuntime::default(), "the leave", all[1].leave()).await;
-    assert_matches!(left, Err(Error::StateMissing { .. }));
+    assert_matches!(left, Err(Error::Refused(Refusal::StateMissing { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]

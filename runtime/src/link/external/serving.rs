@@ -139,7 +139,10 @@ impl ExternalRequest {
         part_max: usize,
     ) -> Option<Vec<u8>> {
         let mut result = match self {
-            ExternalRequest::Command(Command::Leave) => drain::leave(&context).await?,
+            ExternalRequest::Command(Command::Leave) => {
+                let patience = context.leave_timeout.min(ANSWER_MAX / 2);
+                drain::leave(&context, patience).await?
+            }
             ExternalRequest::Command(Command::Backup { offset: 0 })
                 if let Some(state) = context.machines.halted() =>
             {
