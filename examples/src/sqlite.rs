@@ -78,6 +78,8 @@ impl Sqlite {
         database.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, true)?;
         // So can an index on "name" that indexes a string until a column of that name is added.
         database.set_db_config(SQLITE_DBCONFIG_DQS_DDL, false)?;
+        // A user's table may refer to ours. Its foreign key must not fail the insert below.
+        database.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, false)?;
         // Not every commit waits for the disk: the log replays the commits that a power failure
         // loses.
         database.execute_batch(
@@ -86,6 +88,7 @@ impl Sqlite {
              INSERT INTO quorate SELECT 0 WHERE NOT EXISTS (SELECT * FROM quorate);
              BEGIN",
         )?;
+        database.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, true)?;
         // SQLite keeps its journal beside the target of a symbolic link.
         let file = database.path().map_or(file, Path::new).to_owned();
         let _only_waste_space = remove_copies(&file);
@@ -337,6 +340,12 @@ impl StateMachine for Sqlite {
         // At the last number SQLite reports a full disk, which would halt every node.
         if text.contains("AUTOINCREMENT") {
             return Err("AUTOINCREMENT is not supported; INTEGER PRIMARY KEY numbers rows".into());
+        }
+        // The authorizer does not see a table of which a join reads only the shared columns.
+        let words = || text.split(|it: char| !it.is_alphanumeric() && it != '_');
+        let has = |word| words().any(|it| it == word);
+        if has("FROM") && (has("USING") || has("NATURAL")) && words().any(is_of_this_node) {
+            return Err("that table differs from node to node".into());
         }
         let database = own(&mut self.database);
         let done = execute(database, &sql);

@@ -127,6 +127,11 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
             false,
         ),
         ("INSERT INTO u SELECT sum(unused) FROM dbstat", false),
+        (
+            "INSERT INTO u SELECT 1 FROM (SELECT 6 AS applied) NATURAL JOIN [quorate]",
+            false,
+        ),
+        ("INSERT INTO u VALUES ('we are using Quorate')", true),
         ("CREATE VIRTUAL TABLE pages USING dbstat", false),
         ("CREATE TEMP TABLE t (a)", false),
         ("CREATE TABLE temp.t (a)", false),
@@ -168,6 +173,8 @@ fn no_statement_fails_a_commit_or_copies_what_differs_between_nodes() {
         database.commit(index).expect(sql);
         database.size().expect(sql);
     }
+    drop(database);
+    Sqlite::open(&file).expect("it opens again");
 }
 
 #[test]
