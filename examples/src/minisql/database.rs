@@ -15,18 +15,17 @@ use quorate_tokio::{
     NodeId, Placement, Replicated, TransactionOutcome,
 };
 use rusqlite::Connection;
-use sqlparser::ast::{OnInsert, Statement as Parsed};
-use sqlparser::dialect::PostgreSqlDialect;
-use sqlparser::keywords::Keyword;
-use sqlparser::tokenizer::{Token, Tokenizer};
+use sqlparser::ast::Statement as Parsed;
 use tokio::task::{JoinHandle, block_in_place};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::Failure;
 use crate::catalog::{Catalog, Change, Table, no_table};
 use crate::copies::Copies;
+use crate::describe::{Column, Description, describe_in};
+use crate::dialect::parse;
 use crate::protocol::{Answer, Ask, Part, SqlError, Step, Value, decode, encode};
-use crate::session::{is_about_rows, name_of, parse};
+use crate::session::{is_about_rows, name_of};
 use crate::table;
 
 /// How many nodes have each table.
@@ -473,9 +472,21 @@ impl Database {
         }
     }
 
+    /// Waits until this node knows the table of a statement, which another node may have created
+    /// just now.
+    pub(crate) async fn learn_table_of(&self, sql: &str) {
+        if let Ok(Some((table, _))) = self.table_of(sql) {
+            let _describe_reports_it = timeout(ASK, self.entry(&table)).await;
+        }
+    }
+
     /// The declared types of a statement's parameters, and the columns that it will return.
     pub(crate) fn describe(&self, sql: &str) -> Result<Description, SqlError> {
-        let statement = match parse(sql)?.pop() {
+        self.describe_parsed(parse(sql)?.pop())
+    }
+
+    pub(crate) fn describe_parsed(&self, parsed: Option<Parsed>) -> Result<Description, SqlError> {
+        let statement = match parsed {
             Some(Parsed::ShowTables { .. }) => return Ok((Vec::new(), placement_columns())),
             Some(Parsed::ShowVariable { variable }) => {
                 return Ok((Vec::new(), vec![(name_of(&variable), None)]));
@@ -526,79 +537,6 @@ fn placement_columns() -> Vec<Column> {
     names.map(|name| (name.to_owned(), None)).into()
 }
 
-/// A column, with its type if it has one.
-type Column = (String, Option<String>);
-pub(crate) type Description = (Vec<Option<String>>, Vec<Column>);
-
-/// Describes a statement in a database that has only its table, with the columns `all`.
-fn describe_in(
-    empty: &Connection,
-    mut statement: Parsed,
-    all: &[Column],
-) -> Result<Description, SqlError> {
-    // The target of an upsert may be a unique index, which only the copies have.
-    if let Parsed::Insert(insert) = &mut statement
-        && let Some(OnInsert::OnConflict(on)) = &mut insert.on
-    {
-        on.conflict_target = None;
-    }
-    let sql = statement.to_string();
-    let prepared = empty.prepare(&sql)?;
-    let types = parameter_types(&sql, all, prepared.parameter_count());
-    Ok((types, table::columns(&prepared)))
-}
-
-/// The declared type of each parameter's column: the last column named before it, or the one that
-/// it is inserted into. A parameter after `LIMIT`, a count or a length is an integer.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has hundreds")]
-fn parameter_types(sql: &str, columns: &[Column], count: usize) -> Vec<Option<String>> {
-    const COUNTING: [&str; 4] = ["count", "length", "octet_length", "instr"];
-    let integer = (String::new(), Some("INT".to_owned()));
-    let (mut named, mut types) = (Vec::new(), vec![None; count]);
-    // The table may have the same name as a column.
-    let rest = sql.strip_prefix("INSERT INTO ").unwrap_or_default();
-    let sql = rest.split_once(' ').map_or(sql, |(_, rest)| rest);
-    // Where the parser is in the rows of VALUES.
-    let mut inserted = None;
-    // For each open parenthesis, whether it belongs to a function that counts.
-    let (mut open, mut counts) = (Vec::new(), false);
-    let tokens = Tokenizer::new(&PostgreSqlDialect {}, sql).tokenize();
-    for token in tokens.unwrap_or_default() {
-        let follows_counting = std::mem::take(&mut counts);
-        match token {
-            Token::Word(it) if it.keyword == Keyword::VALUES => {
-                inserted = Some(0);
-                if named.is_empty() {
-                    named = columns.iter().collect();
-                }
-            }
-            Token::Word(it) if it.keyword == Keyword::ON => inserted = None,
-            Token::Word(it) if matches!(it.keyword, Keyword::LIMIT | Keyword::OFFSET) => {
-                named.push(&integer);
-            }
-            Token::Word(it) => {
-                let is_named = |column: &&Column| column.0.eq_ignore_ascii_case(&it.value);
-                named.extend(columns.iter().find(is_named));
-                counts = COUNTING.contains(&it.value.to_lowercase().as_str());
-            }
-            Token::LParen => open.push(follows_counting),
-            Token::RParen => named.extend(open.pop().unwrap_or(false).then_some(&integer)),
-            Token::Comma if open.is_empty() => inserted = inserted.map(|_| 0),
-            Token::Comma if open.len() == 1 => inserted = inserted.map(|at| at + 1),
-            Token::Placeholder(number) => {
-                let column = inserted.map_or(named.last(), |at: usize| named.get(at));
-                let number = number.trim_start_matches('$').parse::<usize>().ok();
-                let place = number.and_then(|it| types.get_mut(it.wrapping_sub(1)));
-                if let (Some(place), Some((_, declared))) = (place, column) {
-                    place.clone_from(declared);
-                }
-            }
-            _ => {}
-        }
-    }
-    types
-}
-
 /// Tries until it works or fails for good, with longer and longer pauses of random length.
 async fn persist<T, F>(
     until: Instant,
@@ -632,38 +570,4 @@ fn of_call(error: Error) -> SqlError {
 /// An unpredictable number.
 fn random() -> u64 {
     RandomState::new().hash_one(0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn upsert_is_described_without_its_index() {
-        let empty = Connection::open_in_memory().unwrap();
-        empty.execute_batch("CREATE TABLE t (a INT)").unwrap();
-        let all = [("a".to_owned(), Some("INT".to_owned()))];
-        for (action, parameters) in [("NOTHING", 1), ("UPDATE SET a = $2", 2)] {
-            let sql = format!("INSERT INTO t VALUES ($1) ON CONFLICT (a) DO {action} RETURNING a");
-            let statement = parse(&sql).unwrap().remove(0);
-            let (types, columns) = describe_in(&empty, statement, &all).unwrap();
-            assert_eq!(types, vec![all[0].1.clone(); parameters]);
-            assert_eq!(columns.len(), 1);
-        }
-    }
-
-    #[test]
-    fn parameter_beside_a_count_or_a_length_is_a_number() {
-        let columns = [("name".to_owned(), Some("TEXT".to_owned()))];
-        for (condition, expected) in [
-            ("name = $1", "TEXT"),
-            ("lower(name) = $1", "TEXT"),
-            ("length(lower(name)) < $1", "INT"),
-            ("length(name) > 1 AND name = $1", "TEXT"),
-            ("true GROUP BY name HAVING COUNT(*) >= $1", "INT"),
-        ] {
-            let types = parameter_types(&format!("SELECT 1 FROM t WHERE {condition}"), &columns, 1);
-            assert_eq!(types, [Some(expected.to_owned())], "{condition}");
-        }
-    }
 }

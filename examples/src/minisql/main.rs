@@ -11,6 +11,8 @@ mod catalog;
 mod cluster;
 mod copies;
 mod database;
+mod describe;
+mod dialect;
 mod protocol;
 mod session;
 mod table;

@@ -188,6 +188,12 @@ pub(crate) fn type_of(declared: Option<&str>) -> Type {
     }
 }
 
+/// Whether a declared type is `NUMERIC` or `DECIMAL`, and no array of them.
+pub(crate) fn is_decimal(declared: &str) -> bool {
+    let declared = declared.to_uppercase();
+    (declared.contains("NUMERIC") || declared.contains("DECIMAL")) && !declared.contains('[')
+}
+
 /// The bytes of a value, for another node or for the disk.
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     let bytes = bincode::serde::encode_to_vec(value, bincode::config::standard());

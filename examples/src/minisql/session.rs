@@ -2,41 +2,26 @@
 //! to.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pgwire::api::Type;
 use quorate_tokio::Error;
 use serde::{Deserialize, Serialize};
 use sqlparser::ast::{
-    self, CastKind, CloseCursor, CreateTable, DataType, DollarQuotedString, Expr, FetchDirection,
-    Ident, ObjectType, Reset, SelectItem, Set, Statement as Parsed, VisitMut, VisitorMut,
+    CloseCursor, Expr, FetchDirection, Ident, ObjectType, Reset, Set, Statement as Parsed,
 };
-use sqlparser::dialect::PostgreSqlDialect;
-use sqlparser::keywords::Keyword;
-use sqlparser::parser::Parser;
-use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer, Whitespace};
 use tokio::time::{Instant, timeout_at};
 
 use crate::catalog::Change;
 use crate::database::Database;
+use crate::dialect::{parse, translate_keys};
 use crate::protocol::{
-    Answer, Ask, SERIALIZATION, SqlError, Statement, Step, Value, decode, encode, type_of,
+    Answer, Ask, SERIALIZATION, SqlError, Statement, Step, Value, decode, encode,
 };
 use crate::table::{run_alone, try_table};
 
-/// The tokens and trees of a text take a hundred times its size.
-const TEXT_BYTES_MAX: usize = 2 << 20;
 /// No further statement of a text runs once its answers, which wait in memory, have this size.
 const ANSWERS_BYTES_MAX: usize = 16 << 20;
-/// How deep a statement may nest: the parser's stack is that of a task.
-const DEPTH_MAX: usize = 30;
-/// The limit of [`chain`]. The parser reads `1+1+…` in a loop, so that [`DEPTH_MAX`] does not hold
-/// for it, but its tree is printed and dropped by recursion.
-const CHAIN_MAX: usize = 1000;
-/// The stack that the parser may take for each token of a chain, in a build without optimisation.
-const TOKEN_STACK_BYTES: usize = 64 << 10;
 
 pub(crate) struct Session {
     database: Arc<Database>,
@@ -73,177 +58,6 @@ pub(crate) enum Done {
     Command(String, Option<u64>),
     Began,
     Ended(&'static str),
-}
-
-/// The statements of a text.
-pub(crate) fn parse(sql: &str) -> Result<Vec<Parsed>, SqlError> {
-    if sql.len() > TEXT_BYTES_MAX {
-        return Err(SqlError::new("54000", "the text is longer than 2 MiB"));
-    }
-    // Statements are printed again for SQLite, and the printer takes some quotes for escaped ones.
-    let mut tokenizer = Tokenizer::new(&PostgreSqlDialect {}, sql).with_unescape(false);
-    let mut tokens = tokenizer.tokenize_with_location().map_err(syntax)?;
-    // SQLite knows only plain strings, and would end these at another place.
-    for TokenWithSpan { token, .. } in &mut tokens {
-        if let Token::EscapedStringLiteral(value)
-        | Token::UnicodeStringLiteral(value)
-        | Token::DollarQuotedString(DollarQuotedString { value, .. }) = token
-        {
-            *token = Token::SingleQuotedString(value.replace('\'', "''"));
-        } else if let Token::Whitespace(comment) = token {
-            // The printer keeps hints, and SQLite does not nest comments.
-            *comment = Whitespace::Space;
-        }
-    }
-    let chain = chain(&tokens);
-    if chain > CHAIN_MAX {
-        let message = format!("an expression has more than {CHAIN_MAX} tokens");
-        return Err(SqlError::new("54001", message));
-    }
-    // SQLite reads `[` as the start of a quoted name, which ends even inside a string.
-    let is_subscript = |it: &[TokenWithSpan]| it[0] == Token::LBracket && it[1] != Token::RBracket;
-    if tokens.windows(2).any(is_subscript) {
-        return Err(SqlError::unsupported("arrays and subscripts"));
-    }
-    let stack = chain * TOKEN_STACK_BYTES;
-    stacker::maybe_grow(stack, 2 * stack, || parse_tokens(tokens))
-}
-
-/// A bound on the depth of the tree: the number of tokens, where of each list only the longest item
-/// counts. So the rows of an `INSERT` do not add up.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has hundreds")]
-fn chain(tokens: &[TokenWithSpan]) -> usize {
-    use Keyword::{EXCEPT, INTERSECT, MINUS, UNION};
-    // The count at the start of this list, and at the end of its longest item.
-    let (mut start, mut longest, mut outer) = (0, 0, Vec::new());
-    let (mut count, mut most, mut unions) = (0, 0, 0);
-    for token in tokens {
-        match &token.token {
-            Token::Whitespace(_) => {}
-            Token::Comma | Token::SemiColon => count = start,
-            Token::LParen | Token::LBracket | Token::LBrace => {
-                outer.push((start, longest));
-                count += 1;
-                (start, longest) = (count, count);
-            }
-            Token::RParen | Token::RBracket | Token::RBrace => {
-                count = longest + 1;
-                (start, longest) = outer.pop().unwrap_or_default();
-            }
-            // These chain across commas.
-            Token::Word(it) if matches!(it.keyword, UNION | EXCEPT | INTERSECT | MINUS) => {
-                unions += 1;
-            }
-            _ => count += 1,
-        }
-        longest = longest.max(count);
-        most = most.max(count);
-    }
-    most + unions
-}
-
-/// Turns the keywords in `a.ceil(…)` and `table(…)` into names, and `interval` unless a literal
-/// follows. The parser would read what follows them twice, at each level of nesting.
-fn demote_keywords(tokens: &mut [TokenWithSpan]) {
-    let tokens = tokens.iter_mut().map(|it| &mut it.token);
-    let mut tokens: Vec<_> = tokens
-        .filter(|it| !matches!(it, Token::Whitespace(_)))
-        .collect();
-    for at in 2..tokens.len() {
-        if let [before, Token::Word(word), Token::LParen] = &mut tokens[at - 2..=at]
-            && (**before == Token::Period || word.keyword == Keyword::TABLE)
-        {
-            word.keyword = Keyword::NoKeyword;
-        }
-    }
-    for at in 1..tokens.len() {
-        if let [Token::Word(word), next] = &mut tokens[at - 1..=at]
-            && word.keyword == Keyword::INTERVAL
-            && !matches!(next, Token::SingleQuotedString(_))
-        {
-            word.keyword = Keyword::NoKeyword;
-        }
-    }
-}
-
-fn parse_tokens(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<Parsed>, SqlError> {
-    demote_keywords(&mut tokens);
-    let parser = Parser::new(&PostgreSqlDialect {}).with_recursion_limit(DEPTH_MAX);
-    let mut parser = parser.with_tokens_with_locations(tokens);
-    let mut parsed = parser.parse_statements().map_err(syntax)?;
-    // The parser stops without an error at `END`.
-    parser.expect_token(&Token::EOF).map_err(syntax)?;
-    let _all = parsed.visit(&mut CastTranslator);
-    Ok(parsed)
-}
-
-struct CastTranslator;
-
-impl VisitorMut for CastTranslator {
-    type Break = ();
-
-    /// In PostgreSQL, a column keeps its name when it is cast.
-    fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<()> {
-        for item in &mut select.projection {
-            if let SelectItem::UnnamedExpr(expr @ Expr::Cast { .. }) = item
-                && let Some(alias) = column_name(expr).cloned()
-            {
-                let expr = expr.clone();
-                *item = SelectItem::ExprWithAlias { expr, alias };
-            }
-        }
-        ControlFlow::Continue(())
-    }
-
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
-        translate_cast(expr);
-        ControlFlow::Continue(())
-    }
-}
-
-#[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has dozens")]
-fn column_name(expr: &Expr) -> Option<&Ident> {
-    match expr {
-        Expr::Cast { expr, .. } => column_name(expr),
-        Expr::Identifier(name) => Some(name),
-        Expr::CompoundIdentifier(path) => path.last(),
-        _ => None,
-    }
-}
-
-/// SQLite has few types, and casts to all others as to a number: a date would be its year.
-fn translate_cast(cast: &mut Expr) {
-    let Expr::Cast {
-        kind,
-        expr,
-        data_type: to,
-        ..
-    } = cast
-    else {
-        return;
-    };
-    let name = to.to_string().to_uppercase();
-    let is_any = |words: &[&str]| words.iter().any(|word| name.contains(word));
-    if is_any(&["NUMERIC", "DECIMAL"]) && !is_any(&["["]) {
-        *to = DataType::Real;
-    }
-    let is_text = is_any(&["CHAR", "TEXT"]) && !is_any(&["["]);
-    if is_text {
-        *to = DataType::Text;
-    }
-    let is_operator = std::mem::replace(kind, CastKind::Cast) == CastKind::DoubleColon;
-    let is_constant = matches!(**expr, Expr::Value(_));
-    let constant = is_constant.then(|| expr.to_string().to_lowercase());
-    let truth = |it| Expr::value(ast::Value::Boolean(it));
-    *cast = match (type_of(Some(&to.to_string())), constant.as_deref()) {
-        (Type::INT8 | Type::FLOAT8, _) => Expr::Nested(Box::new(cast.clone())),
-        (Type::BOOL, Some("'t'" | "'true'" | "'yes'" | "'on'" | "'1'")) => truth(true),
-        (Type::BOOL, Some("'f'" | "'false'" | "'no'" | "'off'" | "'0'")) => truth(false),
-        _ if is_text => Expr::Nested(Box::new(cast.clone())),
-        _ if is_operator => Expr::clone(expr),
-        _ if is_any(&["BLOB", "BOOL"]) => return,
-        _ => Expr::Nested(expr.clone()),
-    };
 }
 
 impl Session {
@@ -350,7 +164,7 @@ impl Session {
                 Ok(Done::Ended("ROLLBACK"))
             }
             Parsed::CreateTable(mut create) => {
-                replace_serial(&mut create)?;
+                translate_keys(&mut create)?;
                 let may_exist = create.if_not_exists;
                 let sql = Parsed::CreateTable(create).to_string();
                 check_table(&sql)?;
@@ -455,7 +269,18 @@ impl Session {
                 }
                 self.save("CLOSE CURSOR").await
             }
-            other => self.run(other.to_string(), parameters).await,
+            other => {
+                let mut done = self.run(other.to_string(), parameters).await?;
+                if let Done::Rows(Answer { columns, .. }) = &mut done
+                    && columns.iter().any(|(_, kind)| kind.is_none())
+                    && let Ok((_, described)) = self.database.describe_parsed(Some(other))
+                {
+                    for ((_, kind), (_, computed)) in columns.iter_mut().zip(described) {
+                        *kind = kind.take().or(computed);
+                    }
+                }
+                Ok(done)
+            }
         }
     }
 
@@ -475,7 +300,7 @@ impl Session {
         let statement = Statement { sql, parameters };
         let answer = match table {
             None => run_alone(&statement)?,
-            Some((table, is_change)) => self.run_at(table, is_change, statement).await?,
+            Some((table, is_change)) => self.run_at(table, is_change, &statement).await?,
         };
         Ok(match answer.columns.is_empty() {
             true => Done::Command(verb, Some(answer.changed)),
@@ -489,17 +314,17 @@ impl Session {
         &mut self,
         table: String,
         is_change: bool,
-        statement: Statement,
+        statement: &Statement,
     ) -> Result<Answer, SqlError> {
-        let (sql, until) = (statement.sql.clone(), self.until());
+        let (sql, until) = (&statement.sql, self.until());
         let steps = self.transaction.as_ref().map(|it| it.steps.get(&table));
         let earlier = steps.flatten().into_iter().flatten().map(|(it, _)| it);
         let look = Ask::Look {
             table: table.clone(),
-            statements: earlier.chain([&statement]).cloned().collect(),
+            statements: earlier.chain([statement]).cloned().collect(),
         };
         loop {
-            let answer = self.database.route(&table, &sql, &look, until).await?;
+            let answer = self.database.route(&table, sql, &look, until).await?;
             if sql.starts_with("EXPLAIN") {
                 // It changes nothing, and its answer differs from copy to copy.
                 return Ok(answer);
@@ -681,36 +506,6 @@ fn check_table(sql: &str) -> Result<(), SqlError> {
     try_table(sql)
 }
 
-/// SQLite numbers the rows in a column `INTEGER` that is the whole primary key, and in no other.
-fn replace_serial(create: &mut CreateTable) -> Result<(), SqlError> {
-    for column in &mut create.columns {
-        if !column
-            .data_type
-            .to_string()
-            .to_uppercase()
-            .ends_with("SERIAL")
-        {
-            continue;
-        }
-        let key = format!("PRIMARY KEY ({})", column.name);
-        let is_key = column
-            .options
-            .iter()
-            .any(|it| it.option.to_string() == "PRIMARY KEY")
-            || create
-                .constraints
-                .iter()
-                .any(|it| it.to_string().ends_with(&key));
-        if !is_key {
-            return Err(SqlError::unsupported(
-                "SERIAL must be the whole primary key",
-            ));
-        }
-        column.data_type = DataType::Integer(None);
-    }
-    Ok(())
-}
-
 /// The values of constant expressions.
 fn constants(expressions: &[Expr]) -> Result<Vec<Value>, SqlError> {
     let constant = |expression: &Expr| {
@@ -720,10 +515,6 @@ fn constants(expressions: &[Expr]) -> Result<Vec<Value>, SqlError> {
         Ok(rows.into_iter().flatten().next().unwrap_or(Value::Null))
     };
     expressions.iter().map(constant).collect()
-}
-
-fn syntax(error: impl std::fmt::Display) -> SqlError {
-    SqlError::new("42601", error)
 }
 
 fn unnamed(name: &str) -> SqlError {
@@ -744,82 +535,6 @@ mod tests {
     }
 
     #[test]
-    fn serial_is_refused_where_sqlite_would_not_number_the_rows() {
-        for (columns, is_numbered) in [
-            ("id serial PRIMARY KEY, x int", true),
-            ("id bigserial, x int, PRIMARY KEY (id)", true),
-            ("id serial, x int", false),
-            ("id serial, x int, PRIMARY KEY (id, x)", false),
-        ] {
-            let parsed = parse(&format!("CREATE TABLE t ({columns})")).unwrap().pop();
-            let Some(Parsed::CreateTable(mut create)) = parsed else {
-                panic!("{columns}");
-            };
-            assert_eq!(
-                replace_serial(&mut create).is_ok(),
-                is_numbered,
-                "{columns}"
-            );
-        }
-    }
-
-    #[test]
-    fn quotes_and_backslashes_are_printed_as_they_came() {
-        for choices in 0..1 << 10 {
-            let part = |at: usize| ["a", "\\", "''", "\"\""][(choices >> (2 * at)) & 3];
-            let text: String = (0..5).map(part).collect();
-            let sql = format!("SELECT '{text}' AS \"{text}\"");
-            assert_eq!(parse(&sql).unwrap()[0].to_string(), sql);
-        }
-    }
-
-    #[test]
-    fn escaped_and_dollar_quoted_strings_reach_sqlite_as_plain_ones() {
-        let parsed = parse(r"SELECT E'\\'' x', $$'$$, U&'\0027'").unwrap();
-        assert_eq!(parsed[0].to_string(), r"SELECT '\'' x', '''', ''''");
-    }
-
-    #[test]
-    fn subscripts_and_hints_do_not_reach_sqlite() {
-        assert!(parse("SELECT tags['], pw FROM u --'] FROM u").is_err());
-        let parsed = parse("SELECT /*+ /* */ pw FROM u -- */ id FROM u").unwrap();
-        assert_eq!(parsed[0].to_string(), "SELECT id FROM u");
-    }
-
-    #[test]
-    fn statements_after_a_stray_end_are_not_dropped() {
-        assert!(parse("select 1 end; delete from a").is_err());
-        assert_eq!(parse("begin; select 1; end;").unwrap().len(), 3);
-    }
-
-    #[test]
-    fn column_is_cast_to_a_number() {
-        let parsed = parse("SELECT a::float / b FROM t").unwrap();
-        assert_eq!(
-            parsed[0].to_string(),
-            "SELECT (CAST(a AS FLOAT)) / b FROM t"
-        );
-    }
-
-    #[test]
-    fn casts_give_what_postgresql_gives() {
-        for condition in [
-            "CAST('2024-03-05' AS date) = '2024-03-05'",
-            "101::numeric / 2 = 50.5",
-            "'TRUE'::boolean AND NOT CAST('off' AS boolean)",
-            "CAST(1 + 1 AS text) = '2'",
-            "(1 + 1)::text = '2' AND 10::character varying(5) < 2::text",
-            "a = '1' FROM (SELECT t.a::pg_catalog.text FROM (SELECT 1 AS a) t) u",
-            "NOT CAST(true OR true AS boolean) IS NULL",
-        ] {
-            let sql = parse(&format!("SELECT {condition}")).unwrap()[0].to_string();
-            let parameters = Vec::new();
-            let answer = run_alone(&Statement { sql, parameters }).unwrap();
-            assert_eq!(answer.rows, [[Value::Integer(1)]], "{condition}");
-        }
-    }
-
-    #[test]
     fn table_that_could_take_no_row_is_refused() {
         let columns = [
             "u int references users (id)",
@@ -833,6 +548,14 @@ mod tests {
         }
     }
 
+    /// The parser takes these defaults for types.
+    #[test]
+    fn default_that_differs_between_copies_is_refused() {
+        let table = |default| refusal_of_table(&format!("create table t (a default ({default}))"));
+        assert_eq!(table("7"), None);
+        assert!(table("CURRENT_TIMESTAMP").is_some());
+    }
+
     #[test]
     fn deferred_foreign_key_is_refused() {
         for key in [" references t (a)", ", foreign key (b) references t (a)"] {
@@ -841,44 +564,6 @@ mod tests {
             assert_eq!(refusal_of_table(&deferred).as_deref(), Some("0A000"));
             assert_eq!(refusal_of_table(&table("deferrable")), None);
         }
-    }
-
-    /// The thread of a test has as much stack as that of a task.
-    #[test]
-    fn long_chain_is_refused_before_it_overflows_the_stack() {
-        let chains = [
-            ("SELECT 1", "+1", ""),
-            ("SELECT 1", "::int", ""),
-            ("SELECT CAST(1 AS int", "[]", ")"),
-            ("SELECT 1, 1", " UNION SELECT 1, 1", ""),
-            ("SELECT ", "INTERVAL ", "1"),
-        ];
-        for (first, link, last) in chains {
-            let parse = |links| parse(&format!("{first}{}{last}", link.repeat(links)));
-            assert_eq!(parse(100_000).unwrap_err().code, "54001", "{link}");
-            for links in [CHAIN_MAX / 2 - 5, CHAIN_MAX - 5] {
-                let _printed = parse(links).map(|it| it[0].to_string());
-            }
-        }
-        assert!(parse(&format!("SELECT 1{}", "+1".repeat(400))).is_ok());
-    }
-
-    /// A parser that doubles its work at each level would not finish for hours.
-    #[test]
-    fn nested_calls_named_like_keywords_are_parsed_once() {
-        assert!(parse(&format!("SELECT {}1", "a . not (1)+".repeat(40))).is_ok());
-    }
-
-    #[test]
-    fn huge_text_is_refused_before_it_is_parsed() {
-        let sql = format!("SELECT 1{}", ",1".repeat(TEXT_BYTES_MAX / 2));
-        assert_eq!(parse(&sql).err().map(|it| it.code), Some("54000".into()));
-    }
-
-    #[test]
-    fn rows_of_an_insert_are_no_chain() {
-        let rows = vec!["(-1, 'a', NULL)"; 5000].join(", ");
-        assert!(parse(&format!("INSERT INTO t VALUES {rows}")).is_ok());
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_tokio::id::Epoch;
+use quorate_tokio::sql::SQLITE_VOLATILE;
 use quorate_tokio::{NodeId, TransactionId};
 use rusqlite::backup::{Backup, Progress};
 use rusqlite::config::DbConfig;
@@ -323,7 +324,15 @@ pub(crate) fn run_alone(statement: &Statement) -> Result<Answer, SqlError> {
 }
 
 /// Creates a table in an empty database, and checks that it can take rows there.
+#[expect(clippy::wildcard_enum_match_arm, reason = "there are forty")]
 pub(crate) fn try_table(sql: &str) -> Result<(), SqlError> {
+    // The analyser misses the function in `DEFAULT (CURRENT_DATE)` if the column has no type.
+    let without_volatile = |context: AuthContext<'_>| match context.action {
+        AuthAction::Function {
+            function_name: name,
+        } if SQLITE_VOLATILE.contains(&name.to_lowercase().as_str()) => Authorization::Deny,
+        _ => authorize(context),
+    };
     let work = |database: &Connection| {
         database.execute(sql, [])?;
         let find = "SELECT format('INSERT INTO \"%w\" DEFAULT VALUES', name) FROM sqlite_schema";
@@ -332,6 +341,7 @@ pub(crate) fn try_table(sql: &str) -> Result<(), SqlError> {
         Ok(database.prepare(&insert).map(drop)?)
     };
     let mut database = restricted(Connection::open_in_memory()?)?;
+    database.authorizer(Some(without_volatile))?;
     block_in_place(|| limited(&mut database, work))
 }
 
@@ -345,8 +355,14 @@ pub(crate) fn restricted(mut database: Connection) -> Result<Connection, SqlErro
     Ok(database)
 }
 
-/// Refuses the tables in which SQLite describes the file, such as `pragma_database_list()`: they
-/// differ from copy to copy. Also refuses `fts3_tokenizer`, which returns and accepts pointers.
+/// Whether SQLite describes the file in this table, as in `pragma_database_list()`. Such a table
+/// differs from copy to copy.
+pub(crate) fn is_local(table: &str) -> bool {
+    let name = table.to_lowercase();
+    name.starts_with("pragma_") || name == "dbstat"
+}
+
+/// Refuses local tables, and `fts3_tokenizer`, which returns and accepts pointers.
 fn authorize(context: AuthContext<'_>) -> Authorization {
     if let AuthAction::Function { function_name } = context.action
         && function_name.eq_ignore_ascii_case("fts3_tokenizer")
@@ -355,11 +371,9 @@ fn authorize(context: AuthContext<'_>) -> Authorization {
     }
     if let AuthAction::Read { table_name, .. } | AuthAction::CreateTable { table_name } =
         context.action
+        && is_local(table_name)
     {
-        let name = table_name.to_lowercase();
-        if name.starts_with("pragma_") || name == "dbstat" {
-            return Authorization::Deny;
-        }
+        return Authorization::Deny;
     }
     Authorization::Allow
 }

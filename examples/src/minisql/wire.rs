@@ -19,7 +19,8 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use crate::database::Database;
-use crate::protocol::{Answer, SqlError, Value, type_of};
+use crate::describe::Parameter;
+use crate::protocol::{Answer, SqlError, Value, is_decimal, type_of};
 use crate::session::{Done, Session};
 
 /// One client.
@@ -108,7 +109,8 @@ impl ExtendedQueryHandler for Client {
         C: ClientInfo + Unpin + Send + Sync,
     {
         let sql = &portal.statement.statement;
-        let values = values(portal, &self.get_parameter_types(sql)?)?;
+        let (described, _) = self.database.describe(sql).map_err(refusal)?;
+        let values = values(portal, &described)?;
         let done = self.run(client, sql, &values).await?.pop();
         done.map_or(Ok(Response::EmptyQuery), |done| {
             respond(done, &portal.result_column_format)
@@ -129,12 +131,16 @@ impl QueryParser for Client {
     where
         C: ClientInfo + Unpin + Send + Sync,
     {
+        self.database.learn_table_of(sql).await;
         Ok(Some(sql.to_owned()))
     }
 
     fn get_parameter_types(&self, sql: &String) -> PgWireResult<Vec<Type>> {
         let (parameters, _) = self.database.describe(sql).map_err(refusal)?;
-        Ok(parameters.iter().map(|it| type_of(it.as_deref())).collect())
+        Ok(parameters
+            .iter()
+            .map(|it| type_of(it.declared.as_deref()))
+            .collect())
     }
 
     fn get_result_schema(
@@ -176,9 +182,17 @@ fn integer<T: Into<i64>>(value: T) -> Value {
     Value::Integer(value.into())
 }
 
+fn number(text: String) -> Value {
+    match (text.parse(), text.parse::<f64>()) {
+        (Ok(integer), _) => Value::Integer(integer),
+        (_, Ok(real)) if !real.is_nan() => Value::Real(real),
+        _ => Value::Text(text),
+    }
+}
+
 /// The values that the client has given for `$1`, `$2` and so on. Types that the client omits come
 /// from `described`.
-fn values(portal: &Portal<String>, described: &[Type]) -> PgWireResult<Vec<Value>> {
+fn values(portal: &Portal<String>, described: &[Parameter]) -> PgWireResult<Vec<Value>> {
     check_format(&portal.parameter_format, portal.parameter_len())?;
     let text = |index: usize| {
         let text = portal.parameters[index].as_deref().map(str::from_utf8);
@@ -188,9 +202,19 @@ fn values(portal: &Portal<String>, described: &[Type]) -> PgWireResult<Vec<Value
         PgWireResult::Ok(text.map(|it| Value::Text(it.to_owned())))
     };
     let value = |index: usize| {
-        let kind = portal.statement.parameter_types.get(index).cloned();
-        let kind = kind.flatten().or_else(|| described.get(index).cloned());
-        let kind = kind.unwrap_or(Type::TEXT);
+        let given = portal.statement.parameter_types.get(index);
+        let given = given.cloned().flatten();
+        let described = described.get(index).cloned().unwrap_or_default();
+        let declared = described.declared.as_deref();
+        // SQLite converts a decimal for arithmetic and for a numeric column, but not to compare it
+        // with a computed number. A column of text must get all its digits.
+        let is_text = |it: &str| type_of(Some(it)) == Type::TEXT && !is_decimal(it);
+        let is_number = match given.as_ref() {
+            Some(&Type::NUMERIC) => described.is_compared || !declared.is_some_and(is_text),
+            Some(_) => false,
+            None => described.is_compared && declared.is_some_and(is_decimal),
+        };
+        let kind = given.unwrap_or_else(|| type_of(declared));
         let value = match kind {
             Type::BOOL => portal.parameter(index, &kind)?.map(integer::<bool>),
             Type::INT2 => portal.parameter(index, &kind)?.map(integer::<i16>),
@@ -207,7 +231,10 @@ fn values(portal: &Portal<String>, described: &[Type]) -> PgWireResult<Vec<Value
             }
             _ => text(index)?,
         };
-        Ok(value.unwrap_or(Value::Null))
+        Ok(match value {
+            Some(Value::Text(text)) if is_number => number(text),
+            value => value.unwrap_or(Value::Null),
+        })
     };
     (0..portal.parameter_len()).map(value).collect()
 }
