@@ -546,8 +546,9 @@ impl Node {
             self.report_role("replica").await;
         }
         let before = self.status.borrow().clone();
-        // A standby begins to stream only when it has replayed what it has.
-        if server.replayed > before.replayed {
+        // A standby begins to stream only when it has replayed what it has. A rewind would end an
+        // operator's pause of that.
+        if server.replayed > before.replayed || server.is_replay_paused {
             *hindered_at = Some(Instant::now());
         }
         // A standby that is ahead of the fork stays connected, but never leaves the old timeline.
@@ -663,8 +664,8 @@ impl Node {
             self.server.stop_unmanaged().await?;
         }
         // A standby that is beyond the fork does not start once it has the new timeline's history.
-        let is_stranded = following.has_failed
-            && primary.is_some_and(|it| self.server.knows_later_timeline(it.timeline));
+        let knows_fork = |it: &Status| self.server.knows_later_timeline(it.timeline);
+        let is_stranded = following.has_failed && primary.is_some_and(knows_fork);
         let fits = self.server.has_data() && self.server.is_standby();
         if !fits || has_diverged || is_stranded {
             // Data of a primary stays as it is until there is another one.
@@ -692,14 +693,26 @@ impl Node {
         self.is_new_standby.store(true, Ordering::SeqCst);
         // Rewound data needs log from a primary to start, and the primary may change meanwhile.
         let mut starting = std::pin::pin!(self.server.start(None));
+        let (knew_fork, mut followed) = (primary.is_some_and(knows_fork), Instant::now());
         loop {
             if let Ok(started) = tokio::time::timeout(TICK, &mut starting).await {
                 following.has_failed = started.is_err();
                 break started?;
             }
-            if let Ok(Some(_)) = self.follow_primary().await
-                && let Some(Order::Reinitialise) = self.decided().orders.get(&self.me)
-            {
+            let Ok(Some(primary)) = self.follow_primary().await else {
+                continue;
+            };
+            let decided = self.decided();
+            if let Some(Order::Reinitialise) = decided.orders.get(&self.me) {
+                return Ok(());
+            }
+            // If it learns during its start that it is beyond the fork, it waits for ever. At
+            // its next start it fails instead.
+            if knew_fork || !knows_fork(&primary) || decided.pause.is_some() {
+                followed = Instant::now();
+            } else if followed.elapsed() > DIVERGENCE_TIMEOUT {
+                log!("restarts PostgreSQL, which has not entered the primary's timeline");
+                self.server.stop().await;
                 return Ok(());
             }
         }

@@ -242,7 +242,6 @@ impl Node {
             (it.is_primary, it.is_source, it.state) = (true, false, State::Running);
         });
         self.report_role("primary").await;
-        self.server.prepare().await?;
         let node = self.clone();
         tokio::spawn(async move {
             // No node rewinds or copies before this checkpoint.
@@ -268,6 +267,21 @@ impl Node {
         tokio::select! {
             end = self.supervise(held, waiting) => end,
             never = self.report_standbys(epoch) => match never {},
+            never = self.keep_user() => match never {},
+        }
+    }
+
+    /// Creates the user of the standbys, also after someone has dropped it. A failure does not stop
+    /// PostgreSQL, because an operator needs it for the repair.
+    async fn keep_user(&self) -> ! {
+        loop {
+            if self.server.runs()
+                && self.server.accepts()
+                && let Err(error) = self.server.prepare().await
+            {
+                log!("{error}");
+            }
+            sleep(SETTINGS_INTERVAL).await;
         }
     }
 
@@ -635,7 +649,8 @@ impl Node {
 
     /// Runs `stop`, and meanwhile terminates the WAL senders of dead nodes. An orderly stop would
     /// wait for each of them until `wal_sender_timeout`. With a `successor`, all other standbys
-    /// count as dead after [`ABSENCE`].
+    /// count as dead after [`ABSENCE`]. Logical consumers get three times as long: one
+    /// that answers and confirms nothing would never time out.
     async fn without_dead_standbys(
         &self,
         successor: Option<NodeId>,
@@ -650,7 +665,10 @@ impl Node {
             };
             let is_live = |node| (members.iter()).any(|it| it.node == node && it.state.is_live());
             let only = successor.filter(|_| began.elapsed() >= ABSENCE);
-            let is_awaited = |node| is_live(node) && only.is_none_or(|it| it == node);
+            let is_awaited = |node: Option<NodeId>| match node {
+                Some(node) => is_live(node) && only.is_none_or(|it| it == node),
+                None => began.elapsed() < 3 * ABSENCE,
+            };
             // A sender whose socket is full needs a second signal. One that has ended is dropped,
             // because another process may get its id.
             senders.retain(|(node, sender)| match is_awaited(*node) {

@@ -179,8 +179,10 @@ const SERVER_STATUS: &str = "SELECT NOT r OR pg_last_wal_receive_lsn() IS NOT NU
   FROM pg_is_in_recovery() r;";
 
 /// Whether a standby in `pg_stat_replication` receives this primary's log. One that is ahead of the
-/// fork may look so for a moment, with its position on the old timeline.
-const FOLLOWS: &str = "usename = 'quorate' AND state = 'streaming' AND flush_lsn <= sent_lsn";
+/// fork may look so for a moment, with its position on the old timeline. A sender has no user once
+/// that is dropped, as by the restore of a dump.
+const FOLLOWS: &str =
+    "coalesce(usename = 'quorate', true) AND state = 'streaming' AND flush_lsn <= sent_lsn";
 
 /// Whether the names that [`Server::set`] gives are in force.
 const HAS_NAMES: &str = "SELECT setting <> '' AND sourcefile LIKE '%/quorate.conf'
@@ -562,8 +564,9 @@ impl Server {
         self.order("hold").await;
         let received = async {
             self.end_logins().await?;
+            // Workers commit, too: that of a subscription then confirms rows to its publisher.
             let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
-                       WHERE backend_type IN ('client backend', 'autovacuum worker')
+                       WHERE datid IS NOT NULL AND backend_type <> 'walsender'
                        AND pid <> pg_backend_pid();";
             while !self.ask(end).await?.is_empty() {
                 sleep(POLL_INTERVAL).await;
@@ -756,9 +759,16 @@ impl Server {
         }
     }
 
-    /// Whether another server accepts connections of this one. Logs each new reason why not.
+    /// Whether another server has a WAL sender and a slot for this one. Without them, no rewind or
+    /// copy would make it stream. Logs each new reason why not.
     pub(crate) async fn can_reach(&self, source: Remote) -> bool {
-        let answer = self.run_at(source, "SELECT 1").await;
+        let sql = format!(
+            "DO $$ BEGIN PERFORM FROM pg_replication_slots WHERE slot_name = '{}' AND (active OR
+             (SELECT count(*) FROM pg_stat_replication) < current_setting('max_wal_senders')::int);
+             IF NOT FOUND THEN RAISE 'it has no slot or WAL sender for this node'; END IF; END $$",
+            self.node
+        );
+        let answer = self.run_at(source, &sql).await;
         let mut last = self.connection_error.lock().await;
         let before = std::mem::replace(&mut *last, answer.err().map(|it| it.to_string()));
         if let Some(error) = last.as_ref().filter(|_| *last != before) {
@@ -998,12 +1008,13 @@ impl Server {
         Ok(self.ask(&sql).await?.iter().filter_map(parse).collect())
     }
 
-    /// The WAL senders, with the nodes that they send to.
-    pub(crate) async fn senders(&self) -> Result<Vec<(NodeId, Pid)>, Failure> {
-        let sql = "SELECT substr(application_name, 2), pid FROM pg_stat_replication
-                   WHERE application_name ~ '^n[0-9]+$';";
+    /// The WAL senders, with the nodes that they send to; `None` for logical consumers.
+    pub(crate) async fn senders(&self) -> Result<Vec<(Option<NodeId>, Pid)>, Failure> {
+        let sql = "SELECT substring(application_name FROM '^n([0-9]+)$'), pid
+                   FROM pg_stat_replication WHERE application_name ~ '^n[0-9]+$' OR pid IN
+                   (SELECT active_pid FROM pg_replication_slots WHERE slot_type = 'logical');";
         let parse = |row: &Vec<String>| {
-            let node = NodeId(row.first()?.parse().ok()?);
+            let node = row.first()?.parse().ok().map(NodeId);
             Some((node, Pid::from_raw(row.get(1)?.parse().ok()?)?))
         };
         Ok(self.ask(sql).await?.iter().filter_map(parse).collect())
