@@ -26,7 +26,7 @@ pub(crate) type Description = (Vec<Parameter>, Vec<Column>);
 pub(crate) struct Parameter {
     /// The type of its cast or its column.
     pub(crate) declared: Option<String>,
-    /// Whether it follows `<`, `<>`, `BETWEEN` or the like. `=` may be an assignment.
+    /// Whether it is an operand of a comparison. After `=` it is not: that may be an assignment.
     pub(crate) is_compared: bool,
 }
 
@@ -137,11 +137,13 @@ fn is_number(declared: &str) -> bool {
 }
 
 /// A parameter has the type of its cast, or else of the column that it is inserted into, or of the
-/// last one named before it. After `LIMIT`, a count or a length it is an integer.
+/// last one named before it. If it begins a comparison, the column after it counts. Beside `LIMIT`,
+/// a count or a length it is an integer.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has hundreds")]
 fn parameters(sql: &str, columns: &[Column], count: usize) -> Vec<Parameter> {
     let integer = (String::new(), Some("INT".to_owned()));
     let (mut named, mut found) = (Vec::new(), vec![Parameter::default(); count]);
+    let find = |name: &str| columns.iter().find(|it| it.0.eq_ignore_ascii_case(name));
     // The table may have the same name as a column.
     let rest = sql.strip_prefix("INSERT INTO ").unwrap_or_default();
     let sql = rest.split_once(' ').map_or(sql, |(_, rest)| rest);
@@ -166,8 +168,7 @@ fn parameters(sql: &str, columns: &[Column], count: usize) -> Vec<Parameter> {
                 named.push(&integer);
             }
             Token::Word(it) => {
-                let is_named = |column: &&Column| column.0.eq_ignore_ascii_case(&it.value);
-                named.extend(columns.iter().find(is_named));
+                named.extend(find(&it.value));
                 counts = COUNTING.contains(&it.value.to_lowercase().as_str());
             }
             Token::LParen => open.push(follows_counting),
@@ -181,11 +182,20 @@ fn parameters(sql: &str, columns: &[Column], count: usize) -> Vec<Parameter> {
                     token.map_or_default(Token::to_string)
                 };
                 let cast = (beside(-2) == "CAST" && beside(1) == "AS").then(|| beside(2));
+                // As in `$1 > t.amount * 2`.
+                let is_first = ["WHERE", "HAVING", "AND", "OR", "NOT", "("].contains(&&*beside(-1))
+                    && (beside(1) == "=" || COMPARING.contains(&&*beside(1)));
+                let next = beside(if beside(3) == "." { 4 } else { 2 }).to_lowercase();
+                let next = match COUNTING.contains(&&*next) {
+                    true => Some(&integer),
+                    false => find(next.trim_matches('"')),
+                };
+                let column = next.filter(|_| is_first).or(column.copied());
                 let declared = cast.or_else(|| column?.1.clone());
                 let number = number.trim_start_matches('$').parse::<usize>().ok();
                 if let Some(it) = number.and_then(|it| found.get_mut(it.wrapping_sub(1))) {
                     let ends_range = beside(-3) == "BETWEEN" && beside(-1) == "AND";
-                    it.is_compared |= ends_range || COMPARING.contains(&beside(-1).as_str());
+                    it.is_compared |= is_first || ends_range || COMPARING.contains(&&*beside(-1));
                     it.declared = declared.or(it.declared.take());
                 }
             }
@@ -248,17 +258,19 @@ mod tests {
 
     #[test]
     fn only_the_and_of_a_range_compares() {
-        let found = parameters("SELECT a BETWEEN $1 AND $2 AND $3 = b", &[], 3);
+        let found = parameters("SELECT a BETWEEN $1 AND $2 AND $3 LIKE b", &[], 3);
         let found = Vec::from_iter(found.iter().map(|it| it.is_compared));
         assert_eq!(found, [true, true, false]);
     }
 
     #[test]
-    fn parameter_has_the_type_of_its_cast_or_of_what_precedes_it() {
+    fn parameter_has_the_type_of_its_cast_or_of_its_neighbour() {
         let columns = [("name".to_owned(), Some("TEXT".to_owned()))];
         for (condition, expected) in [
             ("name = $1", "TEXT"),
             ("lower(name) = $1", "TEXT"),
+            ("$1 > length(name)", "INT"),
+            ("length(name) > 1 AND $1 = t.name", "TEXT"),
             ("name > '' AND $1::float > 0", "FLOAT"),
             ("length(name) > 1 AND $1::text = name", "TEXT"),
             ("length(lower(name)) < $1", "INT"),

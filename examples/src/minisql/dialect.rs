@@ -158,13 +158,13 @@ impl VisitorMut for Translator {
         ControlFlow::Continue(())
     }
 
-    /// In PostgreSQL, a column keeps its name when it is cast.
+    /// In PostgreSQL, a column keeps its name when it is cast, and a call has that of its function.
     fn pre_visit_select(&mut self, select: &mut ast::Select) -> ControlFlow<SqlError> {
         for item in &mut select.projection {
-            if let SelectItem::UnnamedExpr(expr @ Expr::Cast { .. }) = item
-                && let Some(alias) = column_name(expr).cloned()
+            if let SelectItem::UnnamedExpr(expr @ (Expr::Cast { .. } | Expr::Function(_))) = item
+                && let Some(alias) = column_name(expr)
             {
-                let expr = expr.clone();
+                let expr = take(expr);
                 *item = SelectItem::ExprWithAlias { expr, alias };
             }
         }
@@ -191,11 +191,15 @@ fn take(expr: &mut Expr) -> Expr {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has dozens")]
-fn column_name(expr: &Expr) -> Option<&Ident> {
+fn column_name(expr: &Expr) -> Option<Ident> {
     match expr {
         Expr::Cast { expr, .. } => column_name(expr),
-        Expr::Identifier(name) => Some(name),
-        Expr::CompoundIdentifier(path) => path.last(),
+        Expr::Identifier(name) => Some(name.clone()),
+        Expr::CompoundIdentifier(path) => path.last().cloned(),
+        Expr::Function(call) => {
+            let name = &call.name.0.last()?.as_ident()?.value;
+            Some(Ident::with_quote('"', name.to_lowercase()))
+        }
         _ => None,
     }
 }
@@ -400,6 +404,14 @@ mod tests {
             parsed[0].to_string(),
             "SELECT (CAST(a AS FLOAT)) / b FROM t"
         );
+    }
+
+    #[test]
+    fn call_has_the_name_of_its_function() {
+        let sql = parse("SELECT COUNT(*), abs(1)::text").unwrap()[0].to_string();
+        let parameters = Vec::new();
+        let columns = run_alone(&Statement { sql, parameters }).unwrap().columns;
+        assert_eq!([&columns[0].0, &columns[1].0], ["count", "abs"]);
     }
 
     #[test]

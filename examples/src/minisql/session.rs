@@ -220,7 +220,11 @@ impl Session {
             }
             // Drivers and their pools send these by themselves.
             Parsed::Set(Set::SetTransaction { .. } | Set::SetTimeZone { .. }) => command("SET"),
-            Parsed::Query(it) if it.to_string() == "SELECT pg_advisory_unlock_all()" => {
+            Parsed::Query(it)
+                if it
+                    .to_string()
+                    .starts_with("SELECT pg_advisory_unlock_all() AS") =>
+            {
                 command("SELECT")
             }
             Parsed::UNLISTEN { .. } => command("UNLISTEN"),

@@ -303,7 +303,7 @@ fn text(value: &Value) -> String {
     match value {
         Value::Null => "NULL".into(),
         Value::Integer(value) => value.to_string(),
-        Value::Real(value) => value.to_string(),
+        Value::Real(value) => value.to_string().replace("inf", "Infinity"),
         Value::Text(value) => value.clone(),
         Value::Blob(value) => {
             let hex = value.iter().map(|byte| format!("{byte:02x}"));
