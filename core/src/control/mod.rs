@@ -77,6 +77,8 @@ const FORWARDED_MAX: usize = 16 * 1024;
 /// Extra room for internal commands. The proposals that fill the normal room may wait for a role,
 /// or for the lock of a transaction in doubt.
 const INTERNAL_RESERVE: usize = 64;
+/// Leaves some of the 65 535 client ids of a node to internal commands.
+const PROPOSALS_MAX: usize = 60_000;
 
 /// A follower repeats proposals of this total size in each `forward_interval`, and the others with
 /// exponential backoff. On a slow path, the copies would otherwise queue up faster than they leave.
@@ -99,8 +101,8 @@ settings! {
         /// A proposal without an answer after this long is answered with "unknown"; it may still
         /// take effect. It must exceed `forward_interval`.
         proposal_timeout: Duration = secs(10), wan secs(30); ms(10) => secs(3600);
-        /// Proposals of this node that may wait at a time.
-        proposals_max: usize = 4096; 1 => 60_000;
+        /// Proposals of this node that may wait at a time. More than 60 000 count as 60 000.
+        proposals_max: usize = 4096; 1 => 65_535;
         /// How long this node may act on a role after it last asked whether it still holds it. An
         /// exclusive role moves when its holder has not asked for 1.1 times its lease. A shorter
         /// lease moves it sooner, also from a holder that is only slow. Nodes may differ in it.
@@ -428,7 +430,7 @@ impl Control {
         out: &mut Vec<Output>,
     ) -> Option<ProposalResult> {
         self.stats.commands_proposed += 1;
-        let mut limit = self.config.proposals_max;
+        let mut limit = self.config.proposals_max.min(PROPOSALS_MAX);
         if let Some((client, request)) = request {
             let key = (client, request, command.epoch());
             if let Some(applied) = self.state.remembered(key, &command) {
@@ -1663,6 +1665,25 @@ mod tests {
         assert_eq!(propose_internally(&mut control, 60_000), []);
         commit(&mut control, 1, &appended[0]);
         assert_eq!(propose_internally(&mut control, 60_001).len(), 1);
+    }
+
+    #[test]
+    fn largest_proposals_max_leaves_client_ids_for_internal_commands() {
+        let mut control = control();
+        control.config.proposals_max = 65_535;
+        for ticket in 0..65_535 {
+            let (ticket, request, command) = (Ticket(ticket), None, Command::Barrier);
+            step(
+                &mut control,
+                0,
+                Input::Propose {
+                    ticket,
+                    request,
+                    command,
+                },
+            );
+        }
+        assert!(control.client_ids.take(LogIndex(0)).is_some());
     }
 
     #[test]

@@ -559,11 +559,8 @@ impl Links {
         };
         if let Some(active) = route.active() {
             if let Some(previous) = route.connections.as_ref().and_then(|it| it.previous) {
-                out.push(Output::Act(Action::send(
-                    previous.link,
-                    to,
-                    message.clone(),
-                )));
+                let copy = Action::send(previous.link, to, message.clone());
+                out.push(Output::Act(copy));
                 // `Busy` is certain only if the leader sees one proposal, and refuses it once.
                 if let Message::Control(Forward(_) | Answer(_)) = message {
                     return;
