@@ -21,7 +21,7 @@ use crate::yielding::yield_on_error;
 /// How often the handover of the remaining sessions is retried.
 pub(crate) const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 
-/// Waits up to `patience` until the other members hold the states on disk, hands over sessions and
+/// Waits up to `limit` until the other members hold the states on disk, hands over sessions and
 /// exclusive roles, and leaves; `None` if the node has stopped.
 ///
 /// A task does the handover, so that a refused leave ends its drain even if the caller has given
@@ -29,12 +29,12 @@ pub(crate) const HAND_OVER_AGAIN: Duration = Duration::from_millis(100);
 /// the host began.
 pub(crate) async fn leave<S: Runtime>(
     context: &Arc<NodeContext<S>>,
-    patience: Duration,
+    limit: Duration,
 ) -> Option<Result<Answer, Refusal>> {
     if let Some(earlier) = context.leaving.running(&()) {
         return earlier.result().await.flatten();
     }
-    let held = until_others_hold(context, patience).await;
+    let held = until_others_hold(context, limit).await;
     if let Err(refusal) = yield_on_error::<S, _, _>(held).await {
         return Some(Err(refusal));
     }

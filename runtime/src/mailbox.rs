@@ -42,7 +42,7 @@ pub(crate) enum DriverEvent {
     },
     /// A call from one of the host's state machines, or from a caller of one.
     Machine(Call),
-    /// Dials a member for a task that `connecting` itself may call.
+    /// Dials a member, for code that cannot import `link::connecting` without a cycle.
     Dial {
         node: NodeId,
         address: SocketAddr,

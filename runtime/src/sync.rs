@@ -1,4 +1,4 @@
-//! Locks that ignore poison, and a wait for a condition.
+//! Locks that ignore poisoning, and a wait for a condition.
 //!
 //! A panic in a task halts the node. The other tasks and the host must still be able to take the
 //! locks, to stop and to report why.

@@ -1667,22 +1667,22 @@ mod tests {
         assert_eq!(propose_internally(&mut control, 60_001).len(), 1);
     }
 
+    fn propose_barriers(control: &mut Control, count: u64) {
+        for ticket in 1..=count {
+            let input = Input::Propose {
+                ticket: Ticket(ticket),
+                request: None,
+                command: Command::Barrier,
+            };
+            step(control, 1, input);
+        }
+    }
+
     #[test]
     fn largest_proposals_max_leaves_client_ids_for_internal_commands() {
         let mut control = control();
         control.config.proposals_max = 65_535;
-        for ticket in 0..65_535 {
-            let (ticket, request, command) = (Ticket(ticket), None, Command::Barrier);
-            step(
-                &mut control,
-                0,
-                Input::Propose {
-                    ticket,
-                    request,
-                    command,
-                },
-            );
-        }
+        propose_barriers(&mut control, 65_535);
         assert!(control.client_ids.take(LogIndex(0)).is_some());
     }
 
@@ -1690,16 +1690,7 @@ mod tests {
     fn internal_proposal_is_appended_though_proposals_max_is_reached() {
         let mut control = control();
         step(&mut control, 0, Input::Leader(Some(ME)));
-        for ticket in 1..=3 {
-            let (ticket, command) = (Ticket(ticket), Command::Barrier);
-            let request = None;
-            let input = Input::Propose {
-                ticket,
-                request,
-                command,
-            };
-            step(&mut control, 1, input);
-        }
+        propose_barriers(&mut control, 3);
         assert_eq!(control.pending.len(), control.config.proposals_max);
         assert_eq!(propose_internally(&mut control, 2).len(), 1);
     }

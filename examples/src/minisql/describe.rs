@@ -59,9 +59,9 @@ pub(crate) fn describe_in(
 enum Computed {
     Known(String),
     /// It is the type of a column of the query's source.
-    Like {
+    SameAs {
         column: Box<Expr>,
-        if_number: bool,
+        must_be_number: bool,
     },
 }
 
@@ -81,9 +81,12 @@ fn add_computed_types(empty: &Connection, mut query: Query, columns: &mut [Colum
         {
             match computed(expr, false) {
                 Some(Computed::Known(known)) => *kind = Some(known),
-                Some(Computed::Like { column, if_number }) => {
+                Some(Computed::SameAs {
+                    column,
+                    must_be_number,
+                }) => {
                     sources.push(SelectItem::UnnamedExpr(*column));
-                    open.push((kind, if_number));
+                    open.push((kind, must_be_number));
                 }
                 None => {}
             }
@@ -96,23 +99,26 @@ fn add_computed_types(empty: &Connection, mut query: Query, columns: &mut [Colum
         && let Ok(prepared) = empty.prepare(&query.to_string())
     {
         let sources = table::columns(&prepared).into_iter().skip(count);
-        for ((kind, if_number), (_, source)) in open.into_iter().zip(sources) {
-            *kind = source.filter(|it| !if_number || is_number(it));
+        for ((kind, must_be_number), (_, source)) in open.into_iter().zip(sources) {
+            *kind = source.filter(|it| !must_be_number || is_number(it));
         }
     }
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the grammar has dozens")]
-fn computed(expr: &Expr, if_number: bool) -> Option<Computed> {
+fn computed(expr: &Expr, must_be_number: bool) -> Option<Computed> {
     let kind = match expr {
-        Expr::Nested(expr) => return computed(expr, if_number),
+        Expr::Nested(expr) => return computed(expr, must_be_number),
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
             let column = Box::new(expr.clone());
-            return Some(Computed::Like { column, if_number });
+            return Some(Computed::SameAs {
+                column,
+                must_be_number,
+            });
         }
         Expr::Cast { data_type, .. } => Some(data_type.to_string()).filter(|it| is_number(it))?,
         Expr::Value(value) if value.to_string().parse::<i64>().is_ok() => "INT".into(),
-        Expr::Exists { .. } if !if_number => "BOOL".into(),
+        Expr::Exists { .. } if !must_be_number => "BOOL".into(),
         Expr::Function(function) => match function.name.to_string().to_lowercase().as_str() {
             name if COUNTING.contains(&name) => "INT".into(),
             "avg" => "REAL".into(),
@@ -123,7 +129,7 @@ fn computed(expr: &Expr, if_number: bool) -> Option<Computed> {
                 let [FunctionArg::Unnamed(FunctionArgExpr::Expr(only))] = &list.args[..] else {
                     return None;
                 };
-                return computed(only, if_number || name == "sum");
+                return computed(only, must_be_number || name == "sum");
             }
             _ => return None,
         },

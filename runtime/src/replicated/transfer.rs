@@ -422,10 +422,10 @@ pub(super) async fn until_held<S: Runtime>(context: &Arc<NodeContext<S>>, slot: 
 /// # Errors
 /// [`Refusal::StateMissing`] when a member neither holds a state nor fetches it, when it cannot
 /// store it, when no voter can send it, when no other voter is alive, when there is no quorum, or
-/// after `patience`. Also the errors of [`until_members_are_known`].
+/// after `limit`. Also the errors of [`until_members_are_known`].
 pub(crate) async fn until_others_hold<S: Runtime>(
     context: &Arc<NodeContext<S>>,
-    patience: Duration,
+    limit: Duration,
 ) -> Result<(), Refusal> {
     if context.published.is(|it| it.has_left) {
         return Ok(());
@@ -472,7 +472,7 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                     true => nobody_can_send(context, &slot).await,
                     false => is_late,
                 };
-                if is_hopeless || holding == Holding::CannotStore || now.since(began) >= patience {
+                if is_hopeless || holding == Holding::CannotStore || now.since(began) >= limit {
                     let (name, node) = (slot.name.clone(), next.node);
                     return Err(Refusal::StateMissing { name, node });
                 }

@@ -140,8 +140,8 @@ impl ExternalRequest {
     ) -> Option<Vec<u8>> {
         let mut result = match self {
             ExternalRequest::Command(Command::Leave) => {
-                let patience = context.leave_timeout.min(ANSWER_MAX / 2);
-                drain::leave(&context, patience).await?
+                let limit = context.leave_timeout.min(ANSWER_MAX / 2);
+                drain::leave(&context, limit).await?
             }
             ExternalRequest::Command(Command::Backup { offset: 0 })
                 if let Some(state) = context.machines.halted() =>
