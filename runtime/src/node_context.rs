@@ -220,6 +220,7 @@ impl<S: Runtime> NodeContext<S> {
         let now = self.runtime.now();
         let mut problems = Vec::from_iter(self.refusals.superseded(now));
         problems.extend(self.machines.problems(now, BATCH_SLOW));
+        problems.extend(self.machines.unopened());
         problems.extend(self.services.transactions().problem(now));
         problems.extend(self.identity_error().as_ref().map(|error| {
             let node = self.name.node;

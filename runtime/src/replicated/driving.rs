@@ -112,6 +112,7 @@ impl Machines {
             }
             MachineWork::Save { index } => {
                 for slot in slots.all() {
+                    slot.was_asked_to_save.store(true, Ordering::Relaxed);
                     if !slot.is_open() {
                         let state = &slot.name;
                         tracing::warn!(%state, "an unopened state holds back snapshots");

@@ -131,6 +131,8 @@ pub(crate) struct Slot {
     pub(super) queued_results: AtomicUsize,
     /// The host keeps the state on disk by itself.
     pub(super) is_on_disk: AtomicBool,
+    /// The node has wanted a snapshot of it.
+    pub(super) was_asked_to_save: AtomicBool,
     /// Each answer to a client holds a permit, if the state is on disk.
     pub(super) answering: Arc<Semaphore>,
     /// Coordinates readers with the task, if the state is on disk.
@@ -247,6 +249,7 @@ impl Slot {
             queued_reads: AtomicUsize::new(0),
             queued_results: AtomicUsize::new(0),
             is_on_disk: AtomicBool::new(false),
+            was_asked_to_save: AtomicBool::new(false),
             answering: Arc::new(Semaphore::new(ANSWERING_THREADS_MAX)),
             turns: Arc::default(),
             is_missing: AtomicBool::new(false),
@@ -504,6 +507,20 @@ impl Slots {
             .iter()
             .filter_map(|it| it.problem(now, limit))
             .collect()
+    }
+
+    /// Describes each state that a snapshot waits for, and that the host has not opened.
+    pub(crate) fn unopened(&self) -> Vec<String> {
+        let mut all = self.all();
+        all.retain(|it| it.was_asked_to_save.load(Ordering::Relaxed) && !it.is_open());
+        let describe = |slot: &Arc<Slot>| {
+            format!(
+                "this node has not opened the replicated state `{}`, so it takes no snapshot and \
+                 its log grows: call `replicated` with that name",
+                slot.name
+            )
+        };
+        all.iter().map(describe).collect()
     }
 
     /// The name of a state that has halted, if there is one.

@@ -554,6 +554,35 @@ async fn client_command_for_an_unopened_state_is_reported_as_not_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unopened_state_that_holds_back_snapshots_degrades_the_health() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let start = async |node| {
+        let builder = test_cluster.node::<TokioRuntime>(node, 1);
+        let builder = builder.configure(|it| it.raft.snapshot_bytes = 4096);
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        manager
+    };
+    let (one, two) = (start(1).await, start(2).await);
+    let joined = two.join_cluster(Vec::from_iter(one.local_addr())).await;
+    joined.expect("n1 answers");
+    let catalog = one.replicated::<Catalog>("catalog").await.expect("it runs");
+    let is_reported = async || {
+        let problems = two.health_check().await.problems.concat();
+        problems.contains("has not opened the replicated state `catalog`")
+    };
+    let reported = async {
+        while !is_reported().await {
+            let _exists = apply(&catalog, create("a")).await.expect("a quorum");
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "the problem", reported).await;
+    let _open = two.replicated::<Catalog>("catalog").await.expect("it runs");
+    assert!(!is_reported().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn client_of_a_node_without_the_state_finds_the_leader_once_that_node_knows_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let (test_cluster, runtime) = (TestCluster::new(directory.path()), TokioRuntime::default());
