@@ -49,9 +49,9 @@ pub enum Notice {
         /// What was wrong.
         fault: gossip::PeerFault,
     },
-    /// A role was granted or released in the control log.
+    /// A role was granted, released or deleted in the control log.
     RoleChanged {
-        /// The role that was granted or released.
+        /// The role that has changed.
         role: RoleName,
         /// Its new holder.
         holder: Option<Peer>,

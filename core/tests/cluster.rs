@@ -430,6 +430,92 @@ fn place_role_and_sessions(cluster: &mut Cluster) -> (u64, Vec<u64>) {
     (holder.expect("it is granted").node.0, holders.collect())
 }
 
+/// Has the leader apply a command of placement.
+fn place(cluster: &mut Cluster, command: PlacementCommand) -> Effect {
+    let leader = cluster.leader().expect("there is a leader");
+    let (request, command) = (None, control::Command::Placement(command));
+    outcome(cluster, leader, Command::Propose { request, command }).expect("it is accepted")
+}
+
+fn role_state(cluster: &Cluster, role: &RoleName) -> control::RoleState {
+    let leader = cluster.node(cluster.leader().expect("there is a leader"));
+    let state = leader.view().control().state();
+    state.role(role).unwrap_or(state.absent_role())
+}
+
+fn delete_role(cluster: &mut Cluster, role: &RoleName) -> Effect {
+    let (role, expected) = (role.clone(), role_state(cluster, role).epoch);
+    place(cluster, PlacementCommand::DeleteRole { role, expected })
+}
+
+#[test]
+fn more_roles_than_the_state_holds_come_and_go() {
+    let mut cluster = formed_cluster(3, 3);
+    for number in 0..=control::ROLES_MAX {
+        let role = RoleName::new(&format!("tenant-{number}")).expect("a name");
+        let spec = RoleSpec::new(role.clone(), Placement::Voter);
+        place(&mut cluster, PlacementCommand::CreateRole(spec));
+        cluster.run_until(100, "it is granted", |c| {
+            role_state(c, &role).holder.is_some()
+        });
+        assert_matches!(delete_role(&mut cluster, &role), Effect::Released { .. });
+        assert_eq!(delete_role(&mut cluster, &role), Effect::Deleted);
+    }
+}
+
+#[test]
+fn role_that_is_created_during_its_deletion_waits_for_the_lease_of_its_last_holder() {
+    let mut cluster = formed_cluster(3, 3);
+    let role = RoleName::new("device").expect("a name");
+    let create = |exclusive| {
+        let spec = RoleSpec::new(role.clone(), Placement::Voter);
+        PlacementCommand::CreateRole(RoleSpec { exclusive, ..spec })
+    };
+    let is_held = |cluster: &Cluster| role_state(cluster, &role).holder.is_some();
+    place(&mut cluster, create(true));
+    // The leader must not count from an earlier revocation, whatever the role was meanwhile.
+    for exclusive in [true, false, false, true] {
+        cluster.run_until(1_000, "it is granted", is_held);
+        cluster.run_for(10_000);
+        delete_role(&mut cluster, &role);
+        place(&mut cluster, create(exclusive));
+        cluster.run_for(2_700);
+        assert!(!is_held(&cluster));
+    }
+}
+
+#[test]
+fn role_that_no_configuration_has_does_not_keep_its_holder_from_draining() {
+    let mut cluster = formed_cluster(3, 3);
+    let node = cluster.leader().expect("there is a leader") % 3 + 1;
+    let (role, peer) = (
+        RoleName::new("renamed").expect("a name"),
+        cluster.node(node).view().me(),
+    );
+    let command = control::Command::GrantRole {
+        role: role.clone(),
+        holder: peer,
+        expected: Epoch(0),
+    };
+    let request = None;
+    assert!(outcome(&mut cluster, node, Command::Propose { request, command }).is_ok());
+    cluster.run_for(5_000);
+    assert_eq!(role_state(&cluster, &role).holder, Some(peer));
+    place(&mut cluster, PlacementCommand::Drain { peer });
+    cluster.run_until(100, "it is drained", |c| {
+        let mut notices = c.notices.iter();
+        notices.any(|it| {
+            matches!(
+                it,
+                (_, _, Notice::Placement(placement::Notice::Drained { .. }))
+            )
+        })
+    });
+    // Another leader may have it as an exclusive role.
+    let state = cluster.node(node).view().control().state();
+    assert!(state.placement().expired.contains_key(&role));
+}
+
 #[test]
 fn node_whose_disk_stalls_gets_no_role_and_no_sessions_even_from_a_new_leader() {
     let mut cluster = formed_cluster(5, 3);

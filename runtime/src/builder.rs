@@ -267,13 +267,15 @@ impl<S: Runtime> Builder<S> {
     /// ```
     /// # use quorate_runtime::{Builder, Operation, control, core::node::Command, runtime::Runtime};
     /// # fn narrowed<S: Runtime>(builder: Builder<S>) -> Builder<S> {
-    /// // Clients write registers under the role `billing` only, and cannot use the state `keys`.
+    /// // Clients change only the registers below `billing/`, and cannot use the state `keys`.
     /// builder.authorize(|_holder, operation| match operation {
     ///     Operation::Command(Command::Propose {
     ///         command:
-    ///             control::Command::Write { role, .. } | control::Command::WriteIf { role, .. },
+    ///             control::Command::Write { key, .. }
+    ///             | control::Command::WriteIf { key, .. }
+    ///             | control::Command::Delete { key, .. },
     ///         ..
-    ///     }) => role.as_str() == "billing",
+    ///     }) => key.starts_with("billing/"),
     ///     Operation::Command(Command::Propose {
     ///         command: control::Command::Machine(command),
     ///         ..

@@ -227,6 +227,14 @@ pub enum Error {
         /// The name of the role.
         role: RoleName,
     },
+    /// The role cannot be deleted, because the leader would grant it again.
+    #[error(
+        "{role} is in a node's configuration, or was created again: remove it from `[[roles]]`"
+    )]
+    RoleKept {
+        /// The name of the role.
+        role: RoleName,
+    },
     /// The node is a witness or is draining, so it would not serve the role.
     #[error("{target} is a witness or is draining, so it takes no role: choose another node")]
     TakesNoRole {
@@ -468,6 +476,7 @@ impl Error {
             | Error::OutcomeUnknown { .. }
             | Error::SessionMoved { .. }
             | Error::NoSessionBackup
+            | Error::RoleKept { .. }
             | Error::WrongAnswer => true,
             Error::NotStarted
             | Error::Refused(_)

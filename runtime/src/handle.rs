@@ -167,7 +167,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Reads a register from the part of the log that this node has applied, so the value may be
-    /// stale. Returns `None` if the register was never written. Dropping the future changes
+    /// stale. Returns `None` if the register does not exist. Dropping the future changes
     /// nothing.
     ///
     /// # Errors
@@ -185,7 +185,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 
     /// Reads a register linearizably: the value includes every write acknowledged on any node
-    /// before this call. Returns `None` if the register was never written. On the leader it costs
+    /// before this call. Returns `None` if the register does not exist. On the leader it costs
     /// one round trip to a majority. Another node adds a round trip to the leader, and waits until
     /// it has applied what the leader had committed. Dropping the future changes nothing.
     ///

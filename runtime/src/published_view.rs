@@ -81,6 +81,9 @@ impl Published {
         let mut given_up = self.given_up.write();
         let is_new = given_up.get(role).is_none_or(|last| *last < epoch);
         if is_new {
+            // Deleted roles must not add up.
+            let view = self.view();
+            given_up.retain(|role, _| view.as_ref().is_none_or(|it| it.roles.contains_key(role)));
             given_up.insert(role.clone(), epoch);
         }
         drop(given_up);
@@ -119,6 +122,7 @@ pub(crate) struct PublishedView {
     /// The change counter of the member list when `members` was copied.
     members_changes: u64,
     pub(crate) roles: Arc<BTreeMap<RoleName, RoleState>>,
+    absent_role: RoleState,
     /// The roles that the cluster keeps placed: those of the configuration, then those created at
     /// run time.
     pub(crate) role_specs: Arc<Vec<RoleSpec>>,
@@ -204,6 +208,7 @@ impl PublishedView {
                 Some(before) => before.roles.clone(),
                 None => Arc::new(roles.clone()),
             },
+            absent_role: node.control().state().absent_role(),
             role_specs: match same_specs {
                 Some(before) => before.role_specs.clone(),
                 None => Arc::new(specs().cloned().collect()),
@@ -299,6 +304,21 @@ impl PublishedView {
         self.live_member(peer.node).map(Member::peer) == Some(peer)
     }
 
+    /// The state that a compare-and-set on a role finds.
+    pub(crate) fn role_or_absent(&self, role: &RoleName) -> RoleState {
+        self.roles.get(role).copied().unwrap_or(self.absent_role)
+    }
+
+    /// Whether this node's configuration has the role.
+    pub(crate) fn is_configured(&self, role: &RoleName) -> bool {
+        let mut configured = self
+            .role_specs
+            .iter()
+            .rev()
+            .skip(self.placement.roles.len());
+        configured.any(|spec| spec.name == *role)
+    }
+
     /// Returns the specification of a role.
     pub(crate) fn role_spec(&self, role: &RoleName) -> Option<&RoleSpec> {
         let mut specs = self.role_specs.iter().rev();
@@ -391,6 +411,7 @@ pub(crate) mod tests {
             members: Arc::new((1..).zip(states).map(member).collect()),
             members_changes: 0,
             roles: Arc::default(),
+            absent_role: RoleState::default(),
             role_specs: Arc::default(),
             placement: Arc::default(),
             role_lease_end: None,

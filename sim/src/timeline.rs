@@ -58,6 +58,22 @@ mod tests {
     use crate::plan::Plan;
 
     #[test]
+    fn deleted_register_returns_with_a_higher_version() {
+        let text = "nodes 3\nat 2s ask n1 write k a\nat 3s ask n2 delete k if version 2\n\
+                    at 4s ask n3 delete k\nat 5s ask n1 write k b if version 0\nend at 8s";
+        let (outcome, record) = des::record(&Plan::from_text("t", text).unwrap());
+        assert_eq!(outcome.violation, None);
+        let lines = all(&record).join("\n");
+        for words in [
+            "the register has version 1",
+            "n3  answers: Deleted",
+            "n1  answers: Written { version: 2 }",
+        ] {
+            assert!(lines.contains(words), "{words}: {lines}");
+        }
+    }
+
+    #[test]
     fn timeline_shows_answers_and_orderly_ends_and_no_gossiped_writes() {
         let text = "nodes 4\nvoters 3\nat 2s ask n1 write colour blue\nat 3s ask n2 read colour\n\
                     at 3s ask n2 status\nat 3s ask n2 members\nat 4s leave n4\nend at 8s";

@@ -129,9 +129,10 @@ impl Envelope {
 /// last. A build that cannot decode an entry skips it, so a new one also needs a feature [`Level`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Command {
-    /// Grant a role to a boot of a node, if the role's epoch is still `expected` (0: never
-    /// granted). Neither this nor [`Command::ReleaseRole`] waits for a lease. For an exclusive
-    /// role, propose them only after the holder has stopped its work.
+    /// Grant a role to a boot of a node, if the role's epoch is still `expected`. A new role is at
+    /// the epoch of the last deletion of any role, or at 0 before the first. Neither this nor
+    /// [`Command::ReleaseRole`] waits for a lease. For an exclusive role, propose them only after
+    /// the holder has stopped its work.
     GrantRole {
         /// The role to grant.
         role: RoleName,
@@ -221,10 +222,21 @@ pub enum Command {
         epoch: Epoch,
         /// The register, 1 to [`KEY_MAX`] bytes.
         key: String,
-        /// The version that the writer has read; 0 for a register that was never written.
+        /// The version that the writer has read; 0 for a register that does not exist.
         expected: u64,
         /// Its new value, at most [`VALUE_MAX`] bytes.
         value: Payload,
+    },
+    /// Delete a register if it exists, under a role as for [`Command::Write`].
+    Delete {
+        /// The role it is deleted under.
+        role: RoleName,
+        /// The caller's epoch of that role.
+        epoch: Epoch,
+        /// The register, 1 to [`KEY_MAX`] bytes.
+        key: String,
+        /// The version that the register must have, if any.
+        expected: Option<u64>,
     },
 }
 
@@ -251,6 +263,7 @@ impl Command {
             | Command::RaiseLevel { .. } => true,
             Command::Write { .. }
             | Command::WriteIf { .. }
+            | Command::Delete { .. }
             | Command::Machine(_)
             | Command::Transactions(_)
             | Command::Barrier => false,
@@ -261,10 +274,15 @@ impl Command {
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         match self {
-            Command::Write { epoch, .. } | Command::WriteIf { epoch, .. } => *epoch,
+            Command::Write { epoch, .. }
+            | Command::WriteIf { epoch, .. }
+            | Command::Delete { epoch, .. } => *epoch,
             Command::GrantRole { expected, .. }
             | Command::ReleaseRole { expected, .. }
-            | Command::Placement(PlacementCommand::ExpireRole { expected, .. }) => *expected,
+            | Command::Placement(
+                PlacementCommand::ExpireRole { expected, .. }
+                | PlacementCommand::DeleteRole { expected, .. },
+            ) => *expected,
             Command::Machine(command) => command.guard.as_ref().map_or(Epoch(0), |it| it.epoch),
             Command::ChangeVoters(_)
             | Command::ForceVoters(_)
@@ -307,7 +325,13 @@ impl Command {
         | Command::WriteIf {
             epoch: expected, ..
         }
-        | Command::Placement(PlacementCommand::ExpireRole { expected, .. }) = &mut command
+        | Command::Delete {
+            epoch: expected, ..
+        }
+        | Command::Placement(
+            PlacementCommand::ExpireRole { expected, .. }
+            | PlacementCommand::DeleteRole { expected, .. },
+        ) = &mut command
         {
             *expected = Epoch(0);
         }
@@ -325,6 +349,7 @@ impl Command {
             Command::Write { key, value, .. } | Command::WriteIf { key, value, .. } => {
                 is_register(key, value)
             }
+            Command::Delete { key, .. } => is_register(key, &[]),
             Command::ChangeVoters(change) | Command::ForceVoters(change) => {
                 let fits = change.add.len() <= VOTERS_MAX && change.remove.len() <= VOTERS_MAX;
                 fits && change.add.is_disjoint(&change.remove)
@@ -353,7 +378,7 @@ impl Command {
 }
 
 /// Whether a key and a value are within the bounds of a register.
-pub(super) fn is_register(key: &str, value: &Payload) -> bool {
+pub(super) fn is_register(key: &str, value: &[u8]) -> bool {
     (1..=KEY_MAX).contains(&key.len()) && value.len() <= VALUE_MAX
 }
 
@@ -376,7 +401,7 @@ pub enum Effect {
     },
     /// The register was written.
     Written {
-        /// How often it has been written, this time included.
+        /// Its new [version](super::Register::version).
         version: u64,
     },
     /// The barrier was applied, or the cluster is bootstrapped or recovered.
@@ -405,6 +430,8 @@ pub enum Effect {
     Sessions(SessionEffect),
     /// The placement state has changed.
     PlacementChanged,
+    /// The register or the role does not exist from this entry on.
+    Deleted,
 }
 
 /// Why a command changed nothing.
@@ -420,8 +447,8 @@ pub enum Refused {
         /// The node that holds the role under that epoch.
         holder: Option<NodeId>,
     },
-    /// No such role was ever granted.
-    #[error("the role was never granted")]
+    /// The role was never granted, or has been deleted.
+    #[error("the role was never granted, or has been deleted")]
     UnknownRole,
     /// A key, a value or a change of the voters outside its bounds.
     #[error(
@@ -484,10 +511,10 @@ pub enum Refused {
     /// `Bootstrap` or `Recover` was proposed to a running cluster.
     #[error("a running cluster cannot be bootstrapped or recovered: stop its nodes first")]
     ClusterIsRunning,
-    /// The register does not have the version that a [`Command::WriteIf`] expects: read it again.
+    /// The register does not have the version that the command expects: read it again.
     #[error("the register has version {current}, not the expected one")]
     OtherVersion {
-        /// Its version; 0 if it was never written.
+        /// Its version; 0 if it does not exist.
         current: u64,
     },
 }

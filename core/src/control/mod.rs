@@ -53,8 +53,8 @@ use sessions::Bucket;
 pub use sessions::{SessionCommand, SessionEffect};
 pub use snapshot_item::SnapshotItem;
 pub use state::{
-    Applied, CLIENTS_MAX, DedupEntry, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, RoleState,
-    State,
+    Applied, CLIENTS_MAX, DedupEntry, Deleted, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register,
+    RoleState, State,
 };
 pub use strategy::{Strategy, Weights};
 pub use transactions::{TransactionCommand, TransactionEffect, TransactionId};
@@ -651,11 +651,13 @@ impl Control {
                 _,
                 Command::GrantRole { role, .. }
                 | Command::ReleaseRole { role, .. }
-                | Command::Placement(PlacementCommand::ExpireRole { role, .. }),
+                | Command::Placement(
+                    PlacementCommand::ExpireRole { role, .. }
+                    | PlacementCommand::DeleteRole { role, .. },
+                ),
             ) => {
-                let role = role.clone();
-                let held = state.role(&role);
-                out.extend(held.map(|state| Output::RoleChanged { role, state }));
+                let (role, state) = (role.clone(), state.role_or_absent(role));
+                out.push(Output::RoleChanged { role, state });
             }
             (Effect::MachineCommandCommitted, Command::Machine(command)) => {
                 out.push(Output::Machine {
@@ -684,9 +686,10 @@ impl Control {
     /// own proposals may have taken effect.
     fn on_restored(&mut self, state: State, out: &mut Vec<Output>) {
         let before = core::mem::replace(&mut self.state, state);
-        for (role, state) in self.state.roles() {
-            if before.role(role) != Some(*state) {
-                let (role, state) = (role.clone(), *state);
+        let deleted = (before.roles().keys()).filter(|role| self.state.role(role).is_none());
+        for role in deleted.chain(self.state.roles().keys()) {
+            if before.role(role) != self.state.role(role) {
+                let (role, state) = (role.clone(), self.state.role_or_absent(role));
                 out.push(Output::RoleChanged { role, state });
             }
         }
@@ -1619,7 +1622,17 @@ mod tests {
             step(Input::Restored(state.clone().into())),
             [role_changed, answered]
         );
-        assert_eq!(step(Input::Restored(state.into())), [], "nothing new");
+        assert_eq!(
+            step(Input::Restored(state.clone().into())),
+            [],
+            "nothing new"
+        );
+        let (role, _) = state.roles.pop_first().unwrap();
+        let deleted = Output::RoleChanged {
+            role,
+            state: state.absent_role(),
+        };
+        assert_eq!(step(Input::Restored(state.into())), [deleted]);
     }
 
     fn propose_internally(control: &mut Control, millis: u64) -> Vec<Envelope> {

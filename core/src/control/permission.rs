@@ -6,7 +6,7 @@
 //!
 //! | command | voter | other member |
 //! |---|---|---|
-//! | `Barrier`, `Write`, `WriteIf`, `Machine` with commands of the host | yes | yes |
+//! | `Barrier`, `Write`, `WriteIf`, `Delete`, `Machine` with commands of the host | yes | yes |
 //! | `Machine` with a checksum, which halts a replica that differs | yes | no |
 //! | `ReleaseRole` | yes | a role that it holds, or held until it was revoked |
 //! | `ChangeVoters` | yes | the removal of its own vote |
@@ -29,7 +29,10 @@ use crate::id::{Epoch, NodeId};
 #[must_use]
 pub fn may_propose(member: NodeId, command: &Command, state: &State) -> bool {
     match command {
-        Command::Barrier | Command::Write { .. } | Command::WriteIf { .. } => true,
+        Command::Barrier
+        | Command::Write { .. }
+        | Command::WriteIf { .. }
+        | Command::Delete { .. } => true,
         Command::Machine(command) => match command.operation {
             MachineOperation::Apply(_) => true,
             MachineOperation::Check { .. } => false,

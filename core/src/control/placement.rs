@@ -130,9 +130,18 @@ pub enum PlacementCommand {
         /// The length of the lease.
         lease: Duration,
     },
+    /// Stop placing a role that was created at run time. A role with a holder is revoked as by
+    /// `ExpireRole`, and a free one is deleted. This does not wait for a lease: delete a revoked
+    /// role only after its last holder has stopped.
+    DeleteRole {
+        /// The role to revoke or delete.
+        role: RoleName,
+        /// Compare-and-set guard.
+        expected: Epoch,
+    },
 }
 
-/// The last holder of an exclusive role, which may still act on it.
+/// The last holder of a revoked role, which may still act on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Expired {
     /// The node, unless the role was free. It may release the role even without a vote.
@@ -226,7 +235,7 @@ impl fmt::Display for RestartEnd {
 pub struct PlacementState {
     /// Roles that were created at run time.
     pub roles: Vec<RoleSpec>,
-    /// Exclusive roles whose last holder did not confirm that it stopped.
+    /// Revoked roles whose last holder did not confirm that it stopped.
     pub expired: BTreeMap<RoleName, Expired>,
     /// The leases that boots have announced.
     pub leases: BTreeMap<Peer, Duration>,
@@ -313,8 +322,8 @@ impl PlacementState {
                     None => self.roles.push(spec.clone()),
                 }
             }
-            // It changes the holder of a role, so `State` applies it.
-            PlacementCommand::ExpireRole { .. } => {}
+            // They change the holder of a role, so `State` applies them.
+            PlacementCommand::ExpireRole { .. } | PlacementCommand::DeleteRole { .. } => {}
             PlacementCommand::SetLease { peer, lease } => _ = self.leases.insert(*peer, *lease),
             PlacementCommand::Pause { lasts } => self.pause = Some((index, *lasts)),
             PlacementCommand::Resume { pause } => _ = self.pause.take_if(|(at, _)| at == pause),

@@ -14,7 +14,8 @@ use super::command::is_register;
 use super::machines::MACHINES_MAX;
 use super::sessions::{Bucket, Buckets};
 use super::state::{
-    CLIENTS_MAX, DedupEntry, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, RoleState, State,
+    CLIENTS_MAX, DedupEntry, Deleted, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, RoleState,
+    State,
 };
 use super::strategy::Strategy;
 use super::transactions::{COORDINATORS_MAX, Coordinator, Transactions};
@@ -57,6 +58,8 @@ pub enum SnapshotItem {
     ForgottenCoordinator(Epoch),
     /// The id in the first entry of the log.
     BootstrapId(BootstrapId),
+    /// The watermarks of deleted roles and registers, if there were any.
+    Deleted(Deleted),
 }
 
 impl State {
@@ -67,6 +70,7 @@ impl State {
             applied: _,
             roles,
             registers,
+            deleted,
             clients,
             removed,
             machines,
@@ -80,6 +84,7 @@ impl State {
         } = self;
         let level = (*level > Level::FIRST).then_some(SnapshotItem::Level(*level));
         let generation = Some(*generation).filter(|it| *it > Generation::default());
+        let deleted = Some(*deleted).filter(|it| *it != Deleted::default());
         let clients = clients.iter();
         let clients = clients.map(|(client, last)| SnapshotItem::Client(client, last.clone()));
         let placement = Some(placement).filter(|it| ***it != PlacementState::default());
@@ -90,6 +95,7 @@ impl State {
             .chain(generation.map(SnapshotItem::Generation))
             .chain(items_of(roles, SnapshotItem::Role))
             .chain(items_of(registers, SnapshotItem::Register))
+            .chain(deleted.map(SnapshotItem::Deleted))
             .chain(clients)
             .chain(items_of(removed, SnapshotItem::Removed))
             .chain(machines.iter().cloned().map(SnapshotItem::Machine))
@@ -123,6 +129,10 @@ impl State {
             SnapshotItem::Register(key, register) => {
                 let fits = is_register(&key, &register.value) && register.epoch <= last_epoch;
                 fits && append(&mut self.registers, key, register, REGISTERS_MAX)
+            }
+            SnapshotItem::Deleted(deleted) => {
+                let is_first = core::mem::replace(&mut self.deleted, deleted) == Deleted::default();
+                is_first && deleted != Deleted::default() && deleted.epoch <= last_epoch
             }
             SnapshotItem::Client(client, last) => {
                 let is_next = self.clients.last_key() < Some(client);

@@ -9,6 +9,9 @@
 //!   outcome, and another command under a host-chosen number is refused. A refusal for its epoch is
 //!   not remembered, so the request may be retried under the epoch in force.
 //! * I4: the feature level only rises.
+//! * I5: a name that is deleted and used again repeats no epoch and no version, so a late
+//!   compare-and-set fails. The state keeps one watermark for each kind instead of tombstones.
+//!   Example: after the deletion of a register at version 7, every new register begins at 8.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -61,12 +64,21 @@ pub struct RoleState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Register {
-    /// How often it was written.
+    /// Grows by one with each write. It begins at 1, or above the versions of all deleted registers.
     pub version: u64,
     /// The epoch it was last written under.
     pub epoch: Epoch,
     /// The value that was last written.
     pub value: Payload,
+}
+
+/// What the state remembers of deleted roles and registers (I5).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Deleted {
+    /// The epoch of the last deletion of a role.
+    pub(super) epoch: Epoch,
+    /// The highest version of a deleted register.
+    version: u64,
 }
 
 /// The last request of a client and its outcome.
@@ -107,6 +119,7 @@ pub struct State {
     pub(super) applied: LogIndex,
     pub(super) roles: BTreeMap<RoleName, RoleState>,
     pub(super) registers: BTreeMap<String, Register>,
+    pub(super) deleted: Deleted,
     pub(super) clients: IdMap<ClientId, DedupEntry>,
     /// The removed nodes, and the entries that removed them.
     pub(super) removed: BTreeMap<NodeId, LogIndex>,
@@ -192,19 +205,31 @@ impl State {
         self.clients.get(&client).map(|last| last.request)
     }
 
-    /// A role, if it was ever granted.
+    /// A role, if it was granted and not deleted since.
     #[must_use]
     pub fn role(&self, role: &RoleName) -> Option<RoleState> {
         self.roles.get(role).copied()
     }
 
-    /// All roles ever granted.
+    /// A role, or [`absent_role`](Self::absent_role).
+    pub(crate) fn role_or_absent(&self, role: &RoleName) -> RoleState {
+        self.role(role).unwrap_or_else(|| self.absent_role())
+    }
+
+    /// The state that a compare-and-set finds for a role that was never granted, or is deleted.
+    #[must_use]
+    pub fn absent_role(&self) -> RoleState {
+        let (epoch, holder) = (self.deleted.epoch, None);
+        RoleState { epoch, holder }
+    }
+
+    /// All roles that were granted and not deleted since.
     #[must_use]
     pub fn roles(&self) -> &BTreeMap<RoleName, RoleState> {
         &self.roles
     }
 
-    /// A register, if it was ever written.
+    /// A register, if it exists.
     #[must_use]
     pub fn register(&self, key: &str) -> Option<&Register> {
         self.registers.get(key)
@@ -303,17 +328,10 @@ impl State {
                 Ok(Effect::Released { epoch })
             }
             Command::Placement(PlacementCommand::ExpireRole { role, expected }) => {
-                let holder = self.role(role).and_then(|it| it.holder);
-                let lease = holder.map_or(LEASE_DEFAULT, |it| self.placement.lease_of(it));
-                let earlier = self.placement.expired.get(role).copied();
-                self.set_holder(role, *expected, epoch, None)?;
-                let last = Expired {
-                    node: holder.map(|it| it.node),
-                    epoch: *expected,
-                    lease: earlier.map_or(lease, |it| it.lease),
-                };
-                self.placement.expired.insert(role.clone(), last);
-                Ok(Effect::Released { epoch })
+                self.revoke(role, *expected, epoch)
+            }
+            Command::Placement(PlacementCommand::DeleteRole { role, expected }) => {
+                self.delete_role(role, *expected, epoch)
             }
             Command::Placement(command) => {
                 self.placement.forget_unused_leases(&self.roles);
@@ -337,10 +355,21 @@ impl State {
                 value,
             } => {
                 self.check_epoch(role, *epoch)?;
-                match self.register(key).map_or(0, |it| it.version) {
-                    current if current == *expected => self.write(*epoch, key, value),
-                    current => Err(Refused::OtherVersion { current }),
+                self.check_version(key, *expected)?;
+                self.write(*epoch, key, value)
+            }
+            Command::Delete {
+                role,
+                epoch,
+                key,
+                expected,
+            } => {
+                self.check_epoch(role, *epoch)?;
+                expected.map_or(Ok(()), |it| self.check_version(key, it))?;
+                if let Some(register) = self.registers.remove(key) {
+                    self.deleted.version = self.deleted.version.max(register.version);
                 }
+                Ok(Effect::Deleted)
             }
             Command::ChangeVoters(_) | Command::ForceVoters(_) => Ok(Effect::VotersChanged),
             Command::Barrier => Ok(Effect::NoOp),
@@ -387,7 +416,7 @@ impl State {
         if known.is_none() && holder.is_none() {
             return Err(Refused::UnknownRole);
         }
-        let current = known.unwrap_or_default();
+        let current = known.unwrap_or_else(|| self.absent_role());
         if current.epoch != expected && !mutant!(GrantWithoutCompareAndSet) {
             return Err(stale(current));
         }
@@ -398,6 +427,43 @@ impl State {
         self.roles.insert(role.clone(), RoleState { epoch, holder });
         self.placement.expired.remove(role);
         Ok(())
+    }
+
+    /// Takes a role from its holder, and records that the holder may act until its lease ends.
+    fn revoke(&mut self, role: &RoleName, expected: Epoch, epoch: Epoch) -> Outcome {
+        let holder = self.role(role).and_then(|it| it.holder);
+        let lease = holder.map_or(LEASE_DEFAULT, |it| self.placement.lease_of(it));
+        let earlier = self.placement.expired.get(role).copied();
+        self.set_holder(role, expected, epoch, None)?;
+        let last = Expired {
+            node: holder.map(|it| it.node),
+            epoch: expected,
+            lease: earlier.map_or(lease, |it| it.lease),
+        };
+        self.placement.expired.insert(role.clone(), last);
+        Ok(Effect::Released { epoch })
+    }
+
+    fn delete_role(&mut self, role: &RoleName, expected: Epoch, epoch: Epoch) -> Outcome {
+        let current = self.role_or_absent(role);
+        if current.epoch != expected {
+            return Err(stale(current));
+        }
+        let effect = if current.holder.is_some() {
+            self.revoke(role, expected, epoch)?
+        } else {
+            self.roles.remove(role);
+            self.placement.expired.remove(role);
+            self.deleted.epoch = epoch;
+            Effect::Deleted
+        };
+        self.placement.roles.retain(|spec| spec.name != *role);
+        Ok(effect)
+    }
+
+    fn check_version(&self, key: &str, expected: u64) -> Result<(), Refused> {
+        let current = self.register(key).map_or(0, |it| it.version);
+        (current == expected).ok_or(Refused::OtherVersion { current })
     }
 
     /// Whether the role is held under this epoch (I2).
@@ -415,7 +481,10 @@ impl State {
         let register = match self.registers.get_mut(key) {
             Some(register) => register,
             None if is_full => return Err(Refused::Full),
-            None => self.registers.entry(key.into()).or_default(),
+            None => self.registers.entry(key.into()).or_insert(Register {
+                version: self.deleted.version,
+                ..Register::default()
+            }),
         };
         let version = register.version.saturating_add(1);
         (register.version, register.epoch, register.value) = (version, epoch, value.clone());
@@ -609,6 +678,96 @@ mod tests {
         let fenced = apply(5, write_if(0, 1));
         assert_matches!(fenced, Err(Refused::StaleEpoch { .. }));
         assert_eq!(apply(5, write_if(1, 1)), Ok(Effect::Written { version: 2 }));
+    }
+
+    fn delete(epoch: u64, key: &str, expected: Option<u64>) -> Command {
+        Command::Delete {
+            role: role(),
+            epoch: Epoch(epoch),
+            key: key.into(),
+            expected,
+        }
+    }
+
+    fn delete_role(expected: u64) -> Command {
+        let (role, expected) = (role(), Epoch(expected));
+        Command::Placement(PlacementCommand::DeleteRole { role, expected })
+    }
+
+    #[test]
+    fn deleted_register_returns_with_a_version_that_it_never_had() {
+        let mut log = Log::new();
+        assert!(log.append(grant(peer(1, 1), 0)).is_ok());
+        assert!(log.append(write(1, b"a")).is_ok());
+        assert!(log.append(write(1, b"b")).is_ok());
+        let other = |current| Err(Refused::OtherVersion { current });
+        assert_eq!(log.append(delete(1, "k", Some(1))), other(2));
+        let fenced = log.append_as(7, 1, delete(0, "k", Some(2)));
+        assert_matches!(fenced, Err(Refused::StaleEpoch { .. }));
+        let deleted = Ok(Effect::Deleted);
+        assert_eq!(log.append_as(7, 1, delete(1, "k", Some(2))), deleted);
+        assert_eq!(log.state.register("k"), None);
+        assert_eq!(log.append(delete(1, "k", None)), deleted);
+        assert_eq!(log.append(delete(1, "k", Some(2))), other(0));
+        let written = Ok(Effect::Written { version: 3 });
+        assert_eq!(log.append(write(1, b"c")), written);
+        assert_eq!(log.append_as(7, 1, delete(1, "k", Some(2))), deleted);
+        assert!(log.state.register("k").is_some(), "a retry deletes nothing");
+        assert_eq!(log.append(delete(1, "", None)), Err(Refused::OutOfBounds));
+    }
+
+    #[test]
+    fn deletion_makes_room_for_another_register() {
+        let mut log = Log::new();
+        assert!(log.append(grant(peer(1, 1), 0)).is_ok());
+        let others = (0..REGISTERS_MAX).map(|it| (alloc::format!("{it}"), Register::default()));
+        log.state.registers.extend(others);
+        assert_eq!(log.append(write(1, b"a")), Err(Refused::Full));
+        assert!(log.append(delete(1, "0", None)).is_ok());
+        assert!(log.append(write(1, b"a")).is_ok());
+    }
+
+    #[test]
+    fn held_role_is_revoked_first_and_then_deleted_without_a_trace() {
+        let mut log = Log::new();
+        let spec = crate::control::RoleSpec::new(role(), crate::control::Placement::Voter);
+        let create = Command::Placement(PlacementCommand::CreateRole(spec));
+        assert!(log.append(create).is_ok());
+        assert!(log.append(grant(peer(1, 1), 0)).is_ok());
+        assert_matches!(log.append(delete_role(0)), Err(Refused::StaleEpoch { .. }));
+        assert_eq!(log.state.placement().roles.len(), 1);
+        let revoked = Ok(Effect::Released { epoch: Epoch(4) });
+        assert_eq!(log.append(delete_role(2)), revoked);
+        assert_eq!(log.state.placement().roles, []);
+        assert_eq!(log.state.placement().expired[&role()].epoch, Epoch(2));
+        assert_matches!(log.append(write(2, b"a")), Err(Refused::StaleEpoch { .. }));
+        assert_eq!(log.append(delete_role(4)), Ok(Effect::Deleted));
+        assert!(log.state.roles().is_empty());
+        assert_eq!(*log.state.placement(), PlacementState::default());
+        assert_eq!(log.append(write(2, b"a")), Err(Refused::UnknownRole));
+    }
+
+    #[test]
+    fn late_first_grant_does_not_bring_a_deleted_role_back() {
+        let mut log = Log::new();
+        assert_eq!(log.append(delete_role(0)), Ok(Effect::Deleted));
+        let (current, holder) = (Epoch(1), None);
+        let refused = Err(Refused::StaleEpoch { current, holder });
+        assert_eq!(log.append(grant(peer(1, 1), 0)), refused);
+        let granted = Ok(Effect::Granted { epoch: Epoch(3) });
+        assert_eq!(log.append(grant(peer(1, 1), 1)), granted);
+    }
+
+    #[test]
+    fn snapshot_keeps_the_watermarks_of_deletions() {
+        let mut log = Log::new();
+        assert!(log.append(delete_role(0)).is_ok());
+        assert!(log.append(grant(peer(1, 1), 1)).is_ok());
+        assert!(log.append(write(2, b"a")).is_ok());
+        assert!(log.append(delete(2, "k", None)).is_ok());
+        let mut copy = State::empty_at(log.state.applied());
+        assert!(log.state.items().all(|item| copy.add(item)));
+        assert_eq!(copy, log.state);
     }
 
     #[test]

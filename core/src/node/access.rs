@@ -145,6 +145,7 @@ impl Right {
             }
             control::Command::Write { .. }
             | control::Command::WriteIf { .. }
+            | control::Command::Delete { .. }
             | control::Command::Machine(_)
             | control::Command::Barrier => Right::Write,
             // The machines of nodes decide these among themselves.

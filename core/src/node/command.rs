@@ -161,7 +161,7 @@ pub enum Answer {
     Status(Box<Status>),
     /// The role, if it was ever granted.
     Role(Option<RoleState>),
-    /// The register, if it was ever written.
+    /// The register, if it exists.
     Register(Option<control::Register>),
     /// The read index is applied, so the host may read its own state.
     ReadConfirmed,

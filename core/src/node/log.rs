@@ -343,6 +343,7 @@ impl Node {
             | Command::ReleaseRole { .. }
             | Command::Write { .. }
             | Command::WriteIf { .. }
+            | Command::Delete { .. }
             | Command::AdmitNode { .. }
             | Command::DemoteVoter { .. }
             | Command::Machine(_)

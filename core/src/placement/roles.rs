@@ -116,14 +116,18 @@ impl Roles {
     pub(super) fn review(&mut self, configured: &[RoleSpec], review: &mut Review) {
         let Review { now, cluster, .. } = *review;
         self.under_way.retain(|role, proposal| {
-            let state = cluster.state.role(role).unwrap_or_default();
+            let state = cluster.state.role_or_absent(role);
             let drains = proposal.holder.is_some_and(|it| cluster.is_draining(it));
             now.since(proposal.at) < RETRY && state.epoch == proposal.expected && !drains
         });
         self.cooldowns.retain(|_, at| now.since(*at) < COOLDOWN);
+        // An entry that misses a grant or a revocation would let a later lease begin too early.
+        self.leases
+            .retain(|role, _| cluster.state.role(role).is_some());
         for spec in specs(configured, cluster) {
             self.place(spec, review);
         }
+        self.revoke_unplaced(configured, review);
         for proposal in self.under_way.values() {
             review.again_at(proposal.at + RETRY);
         }
@@ -131,7 +135,7 @@ impl Roles {
 
     fn place(&mut self, spec: &RoleSpec, review: &mut Review) {
         let Review { now, cluster, .. } = *review;
-        let state = cluster.state.role(&spec.name).unwrap_or_default();
+        let state = cluster.state.role_or_absent(&spec.name);
         let (role, expected) = (spec.name.clone(), state.epoch);
         let placement = cluster.state.placement();
         let expired = placement.expired.get(&role);
@@ -143,6 +147,9 @@ impl Roles {
         let lease_end = || self.lease_start(&role, state.holder, review) + lease + lease / 10;
         // An earlier leader may have had another spec.
         let stopped = (spec.exclusive || expired.is_some()).then(lease_end);
+        if stopped.is_none() {
+            self.leases.remove(&role);
+        }
         if self.under_way.contains_key(&role) {
             return;
         }
@@ -203,6 +210,30 @@ impl Roles {
             holder,
             expected,
         });
+    }
+
+    /// Revokes the roles without a spec whose holders drain, such as one that was taken out of the
+    /// configuration. Otherwise their drains would never finish.
+    fn revoke_unplaced(&mut self, configured: &[RoleSpec], review: &mut Review) {
+        let Review { now, cluster, .. } = *review;
+        for (role, state) in cluster.state.roles() {
+            if state.holder.is_some_and(|it| cluster.is_draining(it))
+                && !self.under_way.contains_key(role)
+                && specs(configured, cluster).all(|spec| spec.name != *role)
+            {
+                let (role, expected) = (role.clone(), state.epoch);
+                let proposal = Proposal {
+                    at: now,
+                    expected,
+                    holder: None,
+                    kind: (Placement::Voter, true),
+                };
+                self.under_way.insert(role.clone(), proposal);
+                // Other nodes may configure it as exclusive, so a successor must wait (I4).
+                let expire = PlacementCommand::ExpireRole { role, expected };
+                review.propose(Command::Placement(expire));
+            }
+        }
     }
 
     /// When the lease of an exclusive role began at the latest: that of its holder, or of the node

@@ -338,6 +338,12 @@ fn commands() -> Vec<(&'static str, Command)> {
         expected: 4,
         value: Payload::copy_from(b"value"),
     };
+    let delete = Command::Delete {
+        role: role.clone(),
+        epoch: Epoch(17),
+        key: "key".into(),
+        expected: Some(4),
+    };
     let write = Command::Write {
         role,
         epoch: Epoch(17),
@@ -397,6 +403,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("restart-node", placement(turn)),
         ("end-restart", placement(finished)),
         ("write-if", write_if),
+        ("delete", delete),
     ]
 }
 
@@ -492,6 +499,10 @@ fn command_variants() -> Vec<(&'static str, Command)> {
         ("set-strategy-locality", Strategy::LocalityAware),
     ];
     let spec = RoleSpec::new(role.clone(), control::Placement::Leader);
+    let delete = PlacementCommand::DeleteRole {
+        role: role.clone(),
+        expected,
+    };
     let expire = PlacementCommand::ExpireRole { role, expected };
     let end = |end| PlacementCommand::EndRestart { plan: index, end };
     let lease = Duration::from_secs(10);
@@ -504,6 +515,7 @@ fn command_variants() -> Vec<(&'static str, Command)> {
     let placements = [
         ("create-role-on-leader", PlacementCommand::CreateRole(spec)),
         ("expire-role", expire),
+        ("delete-role", delete),
         ("set-lease", PlacementCommand::SetLease { peer, lease }),
         ("resume", PlacementCommand::Resume { pause: index }),
         ("end-drain", PlacementCommand::EndDrain { peer }),
@@ -531,6 +543,7 @@ fn outcomes() -> Vec<(&'static str, Outcome)> {
         ("granted", Ok(Effect::Granted { epoch: Epoch(18) })),
         ("released", Ok(Effect::Released { epoch: Epoch(19) })),
         ("written", Ok(Effect::Written { version: 4 })),
+        ("deleted", Ok(Effect::Deleted)),
         ("passed", Ok(Effect::NoOp)),
         ("stale-epoch", Err(stale)),
         ("unknown-role", Err(Refused::UnknownRole)),

@@ -1,6 +1,7 @@
 //! The host's API for roles: [`RoleHandle`] and [`HeldRole`].
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -138,8 +139,8 @@ impl<S: Runtime> RoleHandle<S> {
     }
 
     /// Creates or changes the role, and lets `adjust` set the other fields of its [`RoleSpec`]. The
-    /// result permanently overrides the configurations of all nodes. Of concurrent calls, the last
-    /// to commit sets the whole spec. If the future is dropped, the role may still be created.
+    /// result overrides the configurations of all nodes. Of concurrent calls, the last to
+    /// commit sets the whole spec. If the future is dropped, the role may still be created.
     ///
     /// # Errors
     /// As [`create`](Self::create), except for [`Error::RoleNotConfigured`].
@@ -155,10 +156,15 @@ impl<S: Runtime> RoleHandle<S> {
     /// Catches up with the log, then returns the spec from the log or from the configuration.
     async fn current_spec(&self) -> Result<Option<RoleSpec>, Error> {
         let name = self.name()?;
+        Ok(self.latest_view().await?.role_spec(name).cloned())
+    }
+
+    /// Returns a view that shows every entry that was committed before this call.
+    async fn latest_view(&self) -> Result<Arc<PublishedView>, Error> {
         if let Err(error) = self.manager.catch_up().await {
             return Err(self.manager.with_problems(error).await);
         }
-        Ok(self.manager.view().await?.role_spec(name).cloned())
+        self.manager.view().await
     }
 
     async fn propose_spec(
@@ -177,8 +183,54 @@ impl<S: Runtime> RoleHandle<S> {
         Ok(())
     }
 
+    /// Deletes the role for the whole cluster, and returns when no node may act on it. The holder
+    /// loses the role at once. The call then waits for its [release](HeldRole::release), or else
+    /// for 1.1 times its `control.role_lease`. A role that is created again gets higher epochs.
+    ///
+    /// It is safe to repeat, and succeeds if the role does not exist. After an error, or if the
+    /// future is dropped, the role may remain without a holder: call this again.
+    ///
+    /// # Errors
+    /// [`Error::RoleKept`] when a configuration has the role, or the role is created again during
+    /// the call. [`Error::Name`] when the name is malformed. [`Error::NotDecided`] when this node
+    /// does not vote. [`Error::NoDecision`] without a quorum.
+    pub async fn delete(&self) -> Result<(), Error> {
+        let (name, runtime) = (self.name()?, &self.manager.inner.runtime);
+        let mut is_revoked = false;
+        loop {
+            let view = self.latest_view().await?;
+            let RoleState { epoch, holder } = view.role_or_absent(name);
+            let is_placed = holder.is_some() || view.role_spec(name).is_some();
+            if view.is_configured(name) || is_revoked && is_placed {
+                return Err(Error::RoleKept { role: name.clone() });
+            }
+            if !is_placed && !view.roles.contains_key(name) {
+                return Ok(());
+            }
+            // The last holder has got no renewal since this view, which shows the revocation.
+            if let Some(last) = view.placement.expired.get(name) {
+                let has_changed = |it: &PublishedView| it.role_or_absent(name).epoch != epoch;
+                let changed = self.when(|view| has_changed(view).then_some(()));
+                if let Some(changed) = runtime.within(last.lease + last.lease / 10, changed).await {
+                    changed?;
+                    continue;
+                }
+            }
+            let (role, expected) = (name.clone(), epoch);
+            let delete =
+                control::Command::Placement(PlacementCommand::DeleteRole { role, expected });
+            match self.manager.decide(delete).await {
+                Ok(Effect::Deleted) => return Ok(()),
+                Ok(_) => is_revoked = true,
+                Err(Error::NotDecided(control::Refused::StaleEpoch { .. })) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
     /// Returns the role's epoch and holder, as far as this node has applied the log. `None` if the
-    /// role was never granted or the node has not started. A halted node returns what it last knew.
+    /// role was never granted or is deleted, or if the node has not started. A halted node returns
+    /// what it last knew.
     #[must_use]
     pub fn state(&self) -> Option<RoleState> {
         let view = self.manager.running().ok()?.context.published.view()?;
@@ -267,7 +319,7 @@ impl<S: Runtime> RoleHandle<S> {
             // The epoch does not guard the spec, which may have become exclusive.
             self.manager.catch_up().await?;
         }
-        let state = self.state().unwrap_or_default();
+        let state = self.manager.view().await?.role_or_absent(&role);
         if let Some(ended) = ended.filter(|it| *it != state.epoch) {
             // If the role was revoked, the next holder need not wait for the lease.
             let _has_moved = self.confirm_stopped(ended).await;
@@ -308,7 +360,7 @@ impl<S: Runtime> RoleHandle<S> {
             let granted = context.runtime.within(context.proposal_timeout, granted);
             return granted.await.unwrap_or(Err(Refusal::Unknown.into()))?;
         }
-        // The grant would create the role, and roles cannot be deleted.
+        // The grant would create the role.
         if spec.is_none() && !view.roles.contains_key(&role) {
             return Err(Error::UnknownRole { role });
         }
@@ -437,13 +489,14 @@ impl<S: Runtime> HeldRole<S> {
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
         let context = &self.role.manager.running().ok()?.context;
+        // Before the view is read, because the mark of a deleted role is dropped.
+        let has_given_up = context.published.has_given_up(&self.name, self.epoch);
         let view = context
             .published
             .view()
             .filter(|_| !context.mailbox.is_closed())?;
         let (epoch, lease_end) = view.held_role(&self.name)?;
-        let must_stop =
-            view.must_release(&self.name) || context.published.has_given_up(&self.name, epoch);
+        let must_stop = has_given_up || view.must_release(&self.name);
         let is_held = epoch == self.epoch && !must_stop && self.role.manager.now() < lease_end;
         is_held.then_some(lease_end)
     }

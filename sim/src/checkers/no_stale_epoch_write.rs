@@ -20,6 +20,8 @@ pub struct Checker {
     expired: BTreeMap<Epoch, Epoch>,
     /// Version and epoch of the last accepted write.
     registers: BTreeMap<String, (u64, Epoch)>,
+    /// The highest version of a deleted register.
+    deleted_version: u64,
     requests: BTreeMap<ClientId, RequestId>,
     /// The log index of each accepted write.
     written: BTreeMap<(ClientId, RequestId), LogIndex>,
@@ -54,7 +56,7 @@ impl Checker {
                 self.expired.insert(Epoch(index.0), *expected);
                 self.hand_over(index, role, *expected, None)
             }
-            Command::Write { .. } | Command::WriteIf { .. }
+            Command::Write { .. } | Command::WriteIf { .. } | Command::Delete { .. }
                 if envelope.command.check().is_err() =>
             {
                 true
@@ -65,6 +67,12 @@ impl Checker {
                 key,
                 expected,
                 ..
+            }
+            | Command::Delete {
+                role,
+                epoch,
+                key,
+                expected: Some(expected),
             } if *expected != self.registers.get(key).map_or(0, |it| it.0) => {
                 self.is_in_force(role, *epoch)
             }
@@ -76,8 +84,18 @@ impl Checker {
             } => {
                 let is_accepted = self.write(index, envelope, role, *epoch);
                 if is_accepted {
-                    let register = self.registers.entry(key.clone()).or_default();
-                    *register = (register.0 + 1, *epoch);
+                    let register = self.registers.get(key);
+                    let version = register.map_or(self.deleted_version, |it| it.0);
+                    self.registers.insert(key.clone(), (version + 1, *epoch));
+                }
+                is_accepted
+            }
+            Command::Delete {
+                role, epoch, key, ..
+            } => {
+                let is_accepted = self.write(index, envelope, role, *epoch);
+                if is_accepted && let Some((version, _)) = self.registers.remove(key) {
+                    self.deleted_version = self.deleted_version.max(version);
                 }
                 is_accepted
             }

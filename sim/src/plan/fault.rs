@@ -138,6 +138,8 @@ pub enum NodeCommand {
     /// Write a register under the role `primary`: the key, the value, and the version that it
     /// must have, if any.
     Write(String, String, Option<u64>),
+    /// Delete a register, with the same role and version condition as `Write`.
+    Delete(String, Option<u64>),
     /// Restart all members that the node sees as alive, one after the other, with this timeout
     /// for each.
     RollingRestart(Option<Span>),

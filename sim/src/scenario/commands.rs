@@ -12,8 +12,8 @@ use crate::plan::NodeCommand;
 /// The commands that `ask` can give a node.
 const COMMANDS: &str = "\
     leave add-voter remove-voter remove-node admit-node transfer raise-level members status role \
-    grant release read write rolling-restart pause-placement resume-placement drain end-drain \
-    barrier set-state delete-state read-state";
+    grant release read write delete rolling-restart pause-placement resume-placement drain \
+    end-drain barrier set-state delete-state read-state";
 
 impl Draft {
     /// Parses the command that follows `ask NODE`.
@@ -44,6 +44,7 @@ impl Draft {
             "write" => {
                 NodeCommand::Write(key(clause)?, value(clause)?, clause.after("if", version)?)
             }
+            "delete" => NodeCommand::Delete(key(clause)?, clause.after("if", version)?),
             "rolling-restart" => {
                 NodeCommand::RollingRestart(clause.after("timeout", values::span)?)
             }
@@ -83,6 +84,7 @@ fn version(clause: &mut Clause<'_>) -> Parsed<u64> {
 impl fmt::Display for NodeCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let under = |epoch: &Option<u64>| epoch.map_or_default(|epoch| format!(" under e{epoch}"));
+        let if_version = |it: &Option<u64>| it.map_or_default(|it| format!(" if version {it}"));
         match self {
             NodeCommand::Leave => f.write_str("leave"),
             NodeCommand::Transfer(None) => f.write_str("transfer"),
@@ -101,8 +103,10 @@ impl fmt::Display for NodeCommand {
             NodeCommand::Release(role, epoch) => write!(f, "release \"{role}\"{}", under(epoch)),
             NodeCommand::Read(key) => write!(f, "read \"{key}\""),
             NodeCommand::Write(key, value, version) => {
-                write!(f, "write \"{key}\" \"{value}\"")?;
-                version.map_or(Ok(()), |version| write!(f, " if version {version}"))
+                write!(f, "write \"{key}\" \"{value}\"{}", if_version(version))
+            }
+            NodeCommand::Delete(key, version) => {
+                write!(f, "delete \"{key}\"{}", if_version(version))
             }
             NodeCommand::RollingRestart(None) => f.write_str("rolling-restart"),
             NodeCommand::RollingRestart(Some(it)) => write!(f, "rolling-restart timeout {it}"),

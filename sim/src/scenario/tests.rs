@@ -153,6 +153,10 @@ fn action_synonyms_parse_to_the_canonical_fault() {
             "ask leader rolling-restart timeout 9s",
         ),
         ("at 5s ask n2 read key", "ask n2 read \"key\""),
+        (
+            "at 5s ask n2 delete k if version 1",
+            "ask n2 delete \"k\" if version 1",
+        ),
         ("at 5s ask n2 write \"a b\" c", "ask n2 write \"a b\" \"c\""),
         (
             "at 5s transfer leadership to n2",

@@ -202,6 +202,12 @@ impl Simulation {
                     },
                 })
             }
+            NodeCommand::Delete(key, version) => proposal(control::Command::Delete {
+                role: self.primary.clone(),
+                epoch: self.epoch_seen_by(index),
+                key: key.clone(),
+                expected: *version,
+            }),
             NodeCommand::RaiseLevel(to) => proposal(RaiseLevel { to: Level(*to) }),
             NodeCommand::RollingRestart(timeout) => place(PlacementCommand::BeginRestart(
                 self.restart_order(index, *timeout),

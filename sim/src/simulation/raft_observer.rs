@@ -90,6 +90,7 @@ impl Simulation {
             command,
             Command::Write { .. }
                 | Command::WriteIf { .. }
+                | Command::Delete { .. }
                 | Command::Machine(_)
                 | Command::Barrier
         );

@@ -35,6 +35,9 @@ on_both_runtimes!(
     node_takes_roles_again_after_the_end_of_its_drain,
     new_role_goes_to_the_most_advanced_node,
     role_stays_exclusive_and_keeps_its_zone_when_it_is_created_again,
+    deleted_role_is_gone_once_its_holder_has_released_it,
+    deletion_waits_for_the_lease_of_a_holder_that_releases_nothing,
+    configured_role_is_not_deleted,
     malformed_role_name_is_an_error,
     switch_over_refuses_an_unknown_role,
     holder_without_a_majority_is_warned_before_its_deadline,
@@ -436,6 +439,56 @@ async fn create_does_not_override_a_role_that_only_the_leader_has_configured() {
     let created = role.create_with(Placement::Voter, |it| given = Some(it.clone()));
     created.await.expect("a quorum decides");
     assert_eq!(given, Some(spec));
+}
+
+async fn deleted_role_is_gone_once_its_holder_has_released_it<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<S>(&TestCluster::new(directory.path())).await;
+    let created = all[0].role(ROLE).create(Placement::Voter).await;
+    created.expect("a quorum decides");
+    let old = holder(&all).await;
+    let held = acquired(&all[old]).await;
+    let (role, epoch) = (all[(old + 1) % 3].role(ROLE), held.epoch());
+    let stopped = async {
+        held.lost().await;
+        held.release().await
+    };
+    let ended = with_timeout(&S::default(), "the deletion", zip(role.delete(), stopped)).await;
+    assert_eq!(ended, (Ok(()), Ok(())));
+    assert_eq!(role.state(), None);
+    assert_eq!(role.delete().await, Ok(()));
+    let moved = role.switch_over(all[old].me().node).await;
+    assert_matches!(moved, Err(Error::UnknownRole { .. }));
+
+    let created = all[0].role(ROLE).create(Placement::Voter).await;
+    created.expect("a quorum decides");
+    assert!(acquired(&all[holder(&all).await]).await.epoch() > epoch);
+}
+
+async fn deletion_waits_for_the_lease_of_a_holder_that_releases_nothing<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let manager = TestCluster::new(directory.path()).started::<S>(1, 1).await;
+    leader(&manager).await;
+    let role = manager.role(ROLE);
+    role.create(Placement::Voter).await.expect("it leads");
+    let deadline = acquired(&manager).await.deadline();
+    role.delete().await.expect("it leads");
+    assert!(Some(manager.now()) > deadline);
+    assert_eq!(role.state(), None);
+}
+
+async fn configured_role_is_not_deleted<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let role = RoleName::new(ROLE).expect("a name");
+    let spec = RoleSpec::new(role.clone(), Placement::Voter);
+    let builder = TestCluster::new(directory.path()).node::<S>(1, 1);
+    let builder = builder.configure(|it| it.roles = vec![spec]);
+    let manager = builder.build().await.expect("a node");
+    manager.start().await.expect("it starts");
+    let before = acquired(&manager).await.epoch();
+    let deleted = manager.role(ROLE).delete().await;
+    assert_eq!(deleted, Err(Error::RoleKept { role }));
+    assert_eq!(manager.role(ROLE).state().map(|it| it.epoch), Some(before));
 }
 
 async fn malformed_role_name_is_an_error<S: Runtime>() {
