@@ -692,6 +692,18 @@ async fn agent_that_cannot_start_kills_a_program_that_stops_slowly() {
 }
 
 #[tokio::test]
+async fn agent_that_cannot_start_lets_a_slow_kill_finish() {
+    let mut cluster = Cluster::new("[1]").await;
+    fs::write(cluster.file("n2/node.pem"), "").expect("room");
+    let roles = "[roles.writer]\nacquired = ['true']\nlost = ['sleep', '60']\n\
+                 kill = ['sh', '-c', 'sleep 0.5; touch killed']\nstops_within = '10ms'";
+    cluster.start_agent(roles, Stdio::null());
+    let has_refused = async || cluster.read("log").contains("node.pem");
+    cluster.until("it refuses to start", has_refused).await;
+    assert!(cluster.file("killed").exists());
+}
+
+#[tokio::test]
 async fn program_starts_again_after_its_agent_was_frozen_during_a_pause() {
     let mut cluster = Cluster::new("[1, 2]").await;
     let config = format!("n2/{CONFIG_FILE}");

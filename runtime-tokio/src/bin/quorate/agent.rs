@@ -223,22 +223,22 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
         let limit = hooks.stops_within.saturating_mul(2);
         let _continues = timeout_at(began + limit, leftover.task.join_next()).await;
     }
-    checked?;
-    settings.check_programs()?;
-    if std::process::id() == 1 {
-        let warning = "as process 1 the agent leaves stopped daemons as zombies, for which `lost` \
-                       may wait forever: run it under an init, as `docker run --init` does";
-        say(Log::Stderr, warning);
-    }
-
     let builder = ClusterNetworkManager::builder(settings.listen);
     let starting = async {
+        checked?;
+        settings.check_programs()?;
+        if std::process::id() == 1 {
+            let warning = "as process 1 the agent leaves stopped daemons as zombies, for which \
+                           `lost` may wait forever: run it under an init, as `docker run --init` \
+                           does";
+            say(Log::Stderr, warning);
+        }
         let manager = builder.home(home).build().await?;
         let events = manager.subscribe_to_events();
         manager.start().await?;
         Result::<_>::Ok((manager, events))
     };
-    let (manager, events) = tokio::select! {
+    let started = tokio::select! {
         biased;
         () = &mut must_end => {
             for (name, leftover) in settings.roles.keys().zip(leftovers) {
@@ -246,8 +246,24 @@ pub(crate) async fn run(options: &Options) -> Result<Report> {
             }
             return Ok(Report::silent());
         }
-        started = starting => started?,
+        started = starting => started,
     };
+    if started.is_err() {
+        // The exit ends `kill`, which may need longer than `stops_within`.
+        for ((name, hooks), leftover) in settings.roles.iter().zip(&mut leftovers) {
+            let limit = match hooks.kill.is_empty() {
+                true => Duration::ZERO,
+                false => STOP_BEFORE_REFUSAL,
+            };
+            if timeout_at(began + limit, leftover.task.join_next())
+                .await
+                .is_err()
+            {
+                say(Log::Stderr, &format!("{name}: its program may still run"));
+            }
+        }
+    }
+    let (manager, events) = started?;
     let (joining, seeds) = (manager.clone(), settings.join);
     tokio::spawn(async move {
         // The node keeps retrying by itself.
