@@ -319,24 +319,45 @@ impl<'a> Plan<'a> {
         is_in_doubt(owner) || may_have_crashed && backup.is_some_and(is_in_doubt)
     }
 
-    /// The moves that spread the buckets more evenly.
+    /// The moves that spread the buckets more evenly. Buckets that the loss of a zone would destroy
+    /// come first. A difference of one bucket is left alone, so the moves come to an end.
     fn moves(&mut self, buckets: &Buckets) -> Vec<Placement> {
-        let moves = buckets.all().iter().filter_map(|(&number, bucket)| {
-            let target = self.target(number, bucket)?;
-            Some(with_target(number, bucket, Some(target)))
+        let eligible = self.members.values().filter(|it| self.is_eligible(it));
+        let has_zones = BTreeSet::from_iter(eligible.map(|it| &it.zone)).len() > 1;
+        let replicas = buckets.all().iter().filter_map(|(&number, bucket)| {
+            let (owner, backup) = (bucket.owner.peer, bucket.backup?.peer);
+            let zone = self.zone_of(owner).filter(|_| has_zones);
+            let is_exposed = zone.is_some() && self.zone_of(backup) == zone;
+            Some((is_exposed, number, bucket, backup))
+        });
+        let mut replicas = Vec::from_iter(replicas);
+        replicas.sort_by_key(|(is_exposed, ..)| !is_exposed);
+        let moves = replicas.into_iter();
+        let moves = moves.filter_map(|(is_exposed, number, bucket, backup)| {
+            let owner = bucket.owner.peer;
+            let target =
+                match is_exposed {
+                    true => (self.better_backup(number, owner, backup))
+                        .or_else(|| self.swap(owner, backup)),
+                    false => (self.swap(owner, backup))
+                        .or_else(|| self.better_backup(number, owner, backup)),
+                };
+            Some(with_target(number, bucket, Some(target?)))
         });
         moves.take(PLACED_MAX).collect()
     }
 
-    /// The backup, if it owns fewer buckets than the owner. Otherwise a better backup, if there is
-    /// one. A difference of one bucket is left alone, so the moves come to an end.
-    fn target(&mut self, number: u16, bucket: &Bucket) -> Option<Peer> {
-        let (owner, backup) = (bucket.owner.peer, bucket.backup?.peer);
-        if self.held(backup)[AS_OWNER] + 1 < self.held(owner)[AS_OWNER] {
+    /// The backup as a target, if it owns fewer buckets than the owner.
+    fn swap(&mut self, owner: Peer, backup: Peer) -> Option<Peer> {
+        (self.held(backup)[AS_OWNER] + 1 < self.held(owner)[AS_OWNER]).then(|| {
             self.transfer(AS_OWNER, owner, backup);
             self.transfer(AS_BACKUP, backup, owner);
-            return Some(backup);
-        }
+            backup
+        })
+    }
+
+    /// A target outside the zone of the owner, or with fewer buckets than the backup.
+    fn better_backup(&mut self, number: u16, owner: Peer, backup: Peer) -> Option<Peer> {
         let zone = self.zone_of(owner);
         let cost = |plan: &Self, member: Peer, more| {
             let is_near = zone.is_some() && plan.zone_of(member) == zone;
@@ -620,20 +641,34 @@ mod tests {
         assert_eq!(backups(&state), [(2, 1024)].into());
     }
 
-    /// Ends every move as its owner would, until there is none; how many rounds that took.
-    fn spread(state: &mut ControlState, members: &BTreeMap<NodeId, Member>) -> usize {
-        for rounds in 0..100 {
-            let buckets = Plan::new(members, state.buckets(), true).moves(state.buckets());
-            if buckets.is_empty() {
-                return rounds;
-            }
-            apply(state, SessionCommand::Place { buckets });
-            for (number, bucket) in state.buckets().changed_at(Epoch(state.applied().0)) {
-                let (from, buckets) = (bucket.owner.peer, [(number, bucket.epoch)].into());
-                apply(state, SessionCommand::Switchover { from, buckets });
-            }
+    /// Begins a round of moves, and ends each as its owner would. False if there were none.
+    fn move_once(state: &mut ControlState, members: &BTreeMap<NodeId, Member>) -> bool {
+        let buckets = Plan::new(members, state.buckets(), true).moves(state.buckets());
+        if buckets.is_empty() {
+            return false;
         }
-        panic!("the moves do not end");
+        apply(state, SessionCommand::Place { buckets });
+        for (number, bucket) in state.buckets().changed_at(Epoch(state.applied().0)) {
+            let (from, buckets) = (bucket.owner.peer, [(number, bucket.epoch)].into());
+            apply(state, SessionCommand::Switchover { from, buckets });
+        }
+        true
+    }
+
+    /// Moves buckets until none is left to move; how many rounds that took.
+    fn spread(state: &mut ControlState, members: &BTreeMap<NodeId, Member>) -> usize {
+        let rounds = (0..100).position(|_| !move_once(state, members));
+        rounds.expect("the moves end")
+    }
+
+    #[test]
+    fn all_buckets_span_two_zones_before_owners_are_balanced() {
+        let mut state = ControlState::default();
+        settle(&mut state, &members(&[1, 3], &[]));
+        for _ in 0..usize::from(BUCKETS) / PLACED_MAX {
+            assert!(move_once(&mut state, &members(&[1, 2, 3, 4], &[])));
+        }
+        assert_eq!(backups(&state), [(2, 512), (4, 512)].into());
     }
 
     #[test]
