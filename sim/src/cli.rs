@@ -139,12 +139,16 @@ fn summary(plan: &Plan, report: &Report) -> String {
         totals.longest_gap_ns / 1_000_000,
     );
     if plan.heal.is_some_and(|it| it.ns() <= totals.simulated_ns) {
-        text.push_str(&format!(
-            "\nafter the heal: first write {}, every node serves {}, member lists agree {}",
-            millis(totals.progress_after_ns),
-            millis(totals.all_serve_after_ns),
-            millis(totals.converged_after_ns),
-        ));
+        text += "\nafter the heal: ";
+        if plan.workload.clients > 0 {
+            let (first, all) = (totals.progress_after_ns, totals.all_serve_after_ns);
+            text += &format!(
+                "first write {}, every node serves {}, ",
+                millis(first),
+                millis(all)
+            );
+        }
+        text += &format!("member lists agree {}", millis(totals.converged_after_ns));
     }
     for result in &report.expectations {
         let met = if result.met { "met" } else { "UNMET" };

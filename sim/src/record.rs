@@ -86,7 +86,8 @@ pub struct InjectedFault {
     /// The nodes that it named, with roles resolved. Empty if it concerns all nodes, or if no node
     /// had the role.
     pub hits: Vec<NodeId>,
-    /// Why it does not have its usual effect: its node has not started, or the host refuses.
+    /// Why it does not have its usual effect: its node has not started or still runs, or the host
+    /// refuses.
     pub remark: Option<String>,
 }
 

@@ -122,7 +122,7 @@ pub(super) fn permille(clause: &mut Clause<'_>) -> Parsed<u16> {
 /// Parses a clock drift, in parts per million: `200ppm`, `+200ppm`, `-50ppm`, `1%`.
 pub(super) fn ppm(clause: &mut Clause<'_>) -> Parsed<i64> {
     let _ = clause.eat("+");
-    clause.take("a drift such as 200ppm, -50ppm or 1%", |word| {
+    clause.take("a drift from -90% to 900%, such as 200ppm", |word| {
         let (number, unit) = match word.strip_suffix("ppm") {
             Some(ppm) => (ppm, 1),
             None => (word.strip_suffix('%')?, 10_000),

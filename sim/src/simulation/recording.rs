@@ -77,6 +77,9 @@ impl Simulation {
                 let refusal = self.refusal_of_host(host, asked);
                 refusal.map(|why| format!("refused: {why}"))
             }
+            (Fault::Join(_), &[host]) if self.hosts[host].process.is_some() => {
+                Some(format!("no effect: {} still runs", self.hosts[host].id))
+            }
             (Fault::Ask(..), []) => Some("there is no such node now".to_string()),
             _ => None,
         };

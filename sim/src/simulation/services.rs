@@ -42,6 +42,8 @@ const RETRY_TIMEOUT_NS: core::ops::RangeInclusive<u64> = 300_000_000..=3_000_000
 /// How long a slow host takes to prepare or finish: often longer than a coordinator waits before it
 /// retransmits.
 const SLOW_WORK_NS: core::ops::RangeInclusive<u64> = 0..=800_000_000;
+/// The sessions of this many clients can share buckets on purpose. The search has no more clients.
+const CROWDED_MAX: usize = 6;
 /// A host without a connection is dialled at most this often, as in the runtime.
 const DIAL_AGAIN_NS: u64 = 1_000_000_000;
 /// Transfers from this number on are those of hostile peers, who may move money that is not there.
@@ -844,8 +846,9 @@ impl Simulation {
         let peer = self.hosts[host].view()?.me();
         let number = self.services.next();
         let holder = Holder { peer, number };
-        // Under every other seed, the sessions share two buckets.
-        let is_crowded = self.plan.seed.is_multiple_of(2);
+        // Under every other seed, the first sessions share two buckets. The others must not: a
+        // fault that misses those two buckets would test nothing.
+        let is_crowded = self.plan.seed.is_multiple_of(2) && client < CROWDED_MAX;
         let shift = if is_crowded { 9 } else { 0 };
         let high = u128::from(self.services.random.word() >> shift) << 64;
         let id = SessionId(high | u128::from(number));
