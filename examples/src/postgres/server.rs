@@ -222,7 +222,8 @@ impl Server {
         self.beside_data("partial")
     }
 
-    /// `main.old` for `main`, and `db.shop.old` for `db.shop`.
+    /// `main.partial` for `main`, and `db.shop.partial` for `db.shop`. A node deletes these, so a
+    /// directory must not have a name that an operator would choose, such as `main.old`.
     fn beside_data(&self, ending: &str) -> PathBuf {
         let mut name = self.config.data.file_name().unwrap_or_default().to_owned();
         name.push(format!(".{ending}"));
@@ -654,7 +655,7 @@ impl Server {
 
     /// Makes an empty database.
     pub(crate) async fn initialise(&self) -> Result<(), Failure> {
-        let new = self.beside_data("new");
+        let new = self.beside_data("quorate-new");
         remove(&new)?;
         let mut program = Command::new(self.config.programs.join("initdb"));
         program.arg("-D").arg(&new).arg("--data-checksums");
@@ -668,7 +669,7 @@ impl Server {
     /// Switches to a new data directory. The previous one is kept with the suffix `old` until the
     /// next switch.
     fn replace(&self, new: &Path) -> Result<(), Failure> {
-        let (data, old) = (&self.config.data, self.beside_data("old"));
+        let (data, old) = (&self.config.data, self.beside_data("quorate-old"));
         if data.exists() {
             // `pg_basebackup` skips symbolic links, so this node keeps those to its settings.
             for file in fs::read_dir(data)? {
@@ -782,9 +783,9 @@ impl Server {
 
     /// Copies another server. The data stays as it is until the copy is complete.
     pub(crate) async fn copy_from(&self, source: Remote) -> Result<(), Failure> {
-        let new = self.beside_data("new");
+        let new = self.beside_data("quorate-new");
         // Two copies need room, not three. A failover must be able to interrupt the deletion.
-        let old = self.beside_data("old");
+        let old = self.beside_data("quorate-old");
         succeeded(Command::new("rm").args(["-rf", "--"]).args([&new, &old])).await?;
         let mut program = Command::new(self.config.programs.join("pg_basebackup"));
         program.arg("-D").arg(&new);
