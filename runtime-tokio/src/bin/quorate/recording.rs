@@ -95,6 +95,6 @@ pub(crate) async fn run(options: &Recording) -> Result<Report> {
         path.display(),
         out.display()
     );
-    let value = json!({ "file": path, "bytes": at });
+    let value = json!({ "file": path.to_string_lossy(), "bytes": at });
     Ok(Report { text, value })
 }
