@@ -444,8 +444,7 @@ fn role_state(cluster: &Cluster, role: &RoleName) -> control::RoleState {
 }
 
 fn delete_role(cluster: &mut Cluster, role: &RoleName) -> Effect {
-    let (role, expected) = (role.clone(), role_state(cluster, role).epoch);
-    place(cluster, PlacementCommand::DeleteRole { role, expected })
+    place(cluster, PlacementCommand::DeleteRole { role: role.clone() })
 }
 
 #[test]
@@ -459,8 +458,18 @@ fn more_roles_than_the_state_holds_come_and_go() {
             role_state(c, &role).holder.is_some()
         });
         assert_matches!(delete_role(&mut cluster, &role), Effect::Released { .. });
-        assert_eq!(delete_role(&mut cluster, &role), Effect::Deleted);
+        cluster.run_for(20);
     }
+    cluster.kill(cluster.leader().expect("there is a leader"));
+    let count = |c: &Cluster| Some(c.node(c.leader()?).view().control().state().roles().len());
+    cluster.run_for(3_000);
+    assert!(
+        count(&cluster) > Some(100),
+        "a new leader waits for a whole lease"
+    );
+    cluster.run_until(1_000, "only the configured role is left", |c| {
+        count(c) == Some(1)
+    });
 }
 
 #[test]
@@ -482,6 +491,15 @@ fn role_that_is_created_during_its_deletion_waits_for_the_lease_of_its_last_hold
         cluster.run_for(2_700);
         assert!(!is_held(&cluster));
     }
+}
+
+#[test]
+fn configured_role_returns_after_its_deletion() {
+    let mut cluster = formed_cluster(3, 3);
+    delete_role(&mut cluster, &primary());
+    cluster.run_for(3_000);
+    assert_eq!(holder(&cluster), None);
+    cluster.run_until(500, "it is granted", |c| holder(c).is_some());
 }
 
 #[test]

@@ -146,7 +146,7 @@ fn recording_format_rises_when_the_keys_change() {
         "raise `recording::FORMAT`, also in docs/recording.md, and update both numbers here";
     assert_eq!(
         (quorate_core::recording::FORMAT, hash),
-        (18, 965_486_829),
+        (19, 965_486_829),
         "{advice}"
     );
 }

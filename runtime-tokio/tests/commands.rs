@@ -688,6 +688,21 @@ async fn drain_fails_while_a_rebuilt_node_waits_for_its_vote() {
 }
 
 #[tokio::test]
+async fn role_delete_takes_the_role_from_its_holder() {
+    let cluster = Cluster::new(1).await;
+    let role = cluster.nodes[0].role("old");
+    role.create(Placement::Voter).await.expect("it leads");
+    let held = role.acquired().await.expect("it runs");
+    let text = cluster.ask("role delete", "olt").await.expect("it leads");
+    assert!(text.contains("olt does not exist"), "{text}");
+    let text = cluster.ask("role delete", "old").await.expect("it leads");
+    assert!(text.contains("old is deleted"), "{text}");
+    held.lost().await;
+    held.release().await.expect("it leads");
+    assert_eq!(role.state(), None);
+}
+
+#[tokio::test]
 async fn commands_print_json() {
     let recordings = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::built(3, |it| it.record(Recording::new(recordings.path()))).await;

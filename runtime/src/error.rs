@@ -227,11 +227,9 @@ pub enum Error {
         /// The name of the role.
         role: RoleName,
     },
-    /// The role cannot be deleted, because the leader would grant it again.
-    #[error(
-        "{role} is in a node's configuration, or was created again: remove it from `[[roles]]`"
-    )]
-    RoleKept {
+    /// The role cannot be deleted, because this node would grant it again when it leads.
+    #[error("{role} is configured: take it out of `[[roles]]` on all nodes, and then delete it")]
+    RoleConfigured {
         /// The name of the role.
         role: RoleName,
     },
@@ -476,7 +474,6 @@ impl Error {
             | Error::OutcomeUnknown { .. }
             | Error::SessionMoved { .. }
             | Error::NoSessionBackup
-            | Error::RoleKept { .. }
             | Error::WrongAnswer => true,
             Error::NotStarted
             | Error::Refused(_)
@@ -496,6 +493,7 @@ impl Error {
             | Error::Name(_)
             | Error::Exclusive { .. }
             | Error::RoleNotConfigured { .. }
+            | Error::RoleConfigured { .. }
             | Error::UnknownRole { .. }
             | Error::TakesNoRole { .. }
             | Error::NotServed { .. }

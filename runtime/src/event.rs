@@ -88,9 +88,9 @@ pub enum ClusterEvent {
     /// The voters changed, according to the latest entry in this node's log. During a
     /// joint-consensus change there are two sets.
     VotersChanged(Voters),
-    /// A role changed hands. A node that starts or catches up may report past changes, and skips
-    /// those in its own snapshot. So read the roles after you subscribe, and act only under a
-    /// [`HeldRole`](crate::HeldRole).
+    /// A role changed hands, or was deleted. A node that starts or catches up may report past
+    /// changes, and skips those in its own snapshot. So read the roles after you subscribe, and act
+    /// only under a [`HeldRole`](crate::HeldRole).
     RoleChanged {
         /// The name of the role.
         role: RoleName,

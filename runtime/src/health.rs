@@ -271,7 +271,7 @@ fn problem_of_holders(view: &PublishedView) -> Option<String> {
     let roles = view
         .roles
         .iter()
-        .filter(|(_, it)| view.pause.is_some() && is_gone(it));
+        .filter(|(name, it)| view.pause.is_some() && is_gone(it) && view.role_spec(name).is_some());
     list(roles.map(|(name, _)| name)).map(|roles| {
         format!("the holder of {roles} is gone, and gets no successor until the pause ends")
     })
@@ -384,12 +384,15 @@ mod tests {
         let mut view = view(&[1, 2, 3], &[State::Alive; 3], &[]);
         view.pause = Some(quorate_core::id::LogIndex(7));
         let me = view.status.me;
-        for (boot, count) in [(me.boot, 0), (0, 1)] {
+        let name = RoleName::new("a").expect("a name");
+        let spec = crate::RoleSpec::new(name.clone(), crate::Placement::Voter);
+        for (boot, specs, count) in [(me.boot, 1, 0), (0, 1, 1), (0, 0, 0)] {
+            view.role_specs = Arc::new(vec![spec.clone(); specs]);
             let state = RoleState {
                 holder: Some(Peer { boot, ..me }),
                 ..RoleState::default()
             };
-            view.roles = std::sync::Arc::new([(RoleName::new("a").expect("a name"), state)].into());
+            view.roles = Arc::new([(name.clone(), state)].into());
             assert_eq!(
                 HealthCheckResult::of(&view, None, &[]).problems.len(),
                 count

@@ -279,10 +279,7 @@ impl Command {
             | Command::Delete { epoch, .. } => *epoch,
             Command::GrantRole { expected, .. }
             | Command::ReleaseRole { expected, .. }
-            | Command::Placement(
-                PlacementCommand::ExpireRole { expected, .. }
-                | PlacementCommand::DeleteRole { expected, .. },
-            ) => *expected,
+            | Command::Placement(PlacementCommand::ExpireRole { expected, .. }) => *expected,
             Command::Machine(command) => command.guard.as_ref().map_or(Epoch(0), |it| it.epoch),
             Command::ChangeVoters(_)
             | Command::ForceVoters(_)
@@ -328,10 +325,7 @@ impl Command {
         | Command::Delete {
             epoch: expected, ..
         }
-        | Command::Placement(
-            PlacementCommand::ExpireRole { expected, .. }
-            | PlacementCommand::DeleteRole { expected, .. },
-        ) = &mut command
+        | Command::Placement(PlacementCommand::ExpireRole { expected, .. }) = &mut command
         {
             *expected = Epoch(0);
         }

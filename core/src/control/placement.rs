@@ -130,14 +130,11 @@ pub enum PlacementCommand {
         /// The length of the lease.
         lease: Duration,
     },
-    /// Stop placing a role that was created at run time. A role with a holder is revoked as by
-    /// `ExpireRole`, and a free one is deleted. This does not wait for a lease: delete a revoked
-    /// role only after its last holder has stopped.
+    /// Delete a role. If a node may still act on it, it is only revoked now, and its next release
+    /// deletes it: by its last holder, or by the leader after the lease.
     DeleteRole {
-        /// The role to revoke or delete.
+        /// The role to delete.
         role: RoleName,
-        /// Compare-and-set guard.
-        expected: Epoch,
     },
 }
 
@@ -150,6 +147,8 @@ pub struct Expired {
     pub epoch: Epoch,
     /// The length of its lease.
     pub lease: Duration,
+    /// The release deletes the role.
+    pub is_deleted: bool,
 }
 
 /// The parameters of a rolling restart.
@@ -248,6 +247,12 @@ pub struct PlacementState {
 }
 
 impl PlacementState {
+    /// Whether the deletion of a role waits for its last holder to stop.
+    #[must_use]
+    pub fn is_being_deleted(&self, role: &RoleName) -> bool {
+        self.expired.get(role).is_some_and(|last| last.is_deleted)
+    }
+
     /// The rolling restart under way.
     #[must_use]
     pub fn running_restart(&self) -> Option<&RestartPlan> {
@@ -320,6 +325,9 @@ impl PlacementState {
                     Some(known) => self.roles[known] = spec.clone(),
                     None if self.roles.len() >= CREATED_ROLES_MAX => return Err(Refused::Full),
                     None => self.roles.push(spec.clone()),
+                }
+                if let Some(last) = self.expired.get_mut(&spec.name) {
+                    last.is_deleted = false;
                 }
             }
             // They change the holder of a role, so `State` applies them.

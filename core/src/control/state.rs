@@ -324,14 +324,18 @@ impl State {
                     (Some(last), Some(current)) if last.epoch == *expected => current.epoch,
                     _ => *expected,
                 };
+                let is_deleted = self.placement.is_being_deleted(role);
                 self.set_holder(role, expected, epoch, None)?;
+                if is_deleted {
+                    self.forget_role(role, epoch);
+                }
                 Ok(Effect::Released { epoch })
             }
             Command::Placement(PlacementCommand::ExpireRole { role, expected }) => {
                 self.revoke(role, *expected, epoch)
             }
-            Command::Placement(PlacementCommand::DeleteRole { role, expected }) => {
-                self.delete_role(role, *expected, epoch)
+            Command::Placement(PlacementCommand::DeleteRole { role }) => {
+                self.delete_role(role, epoch)
             }
             Command::Placement(command) => {
                 self.placement.forget_unused_leases(&self.roles);
@@ -439,26 +443,32 @@ impl State {
             node: holder.map(|it| it.node),
             epoch: expected,
             lease: earlier.map_or(lease, |it| it.lease),
+            is_deleted: false,
         };
         self.placement.expired.insert(role.clone(), last);
         Ok(Effect::Released { epoch })
     }
 
-    fn delete_role(&mut self, role: &RoleName, expected: Epoch, epoch: Epoch) -> Outcome {
-        let current = self.role_or_absent(role);
-        if current.epoch != expected {
-            return Err(stale(current));
-        }
-        let effect = if current.holder.is_some() {
-            self.revoke(role, expected, epoch)?
-        } else {
-            self.roles.remove(role);
-            self.placement.expired.remove(role);
-            self.deleted.epoch = epoch;
-            Effect::Deleted
-        };
+    /// Either way the role gets a new epoch, so a grant that is under way fails.
+    fn delete_role(&mut self, role: &RoleName, epoch: Epoch) -> Outcome {
         self.placement.roles.retain(|spec| spec.name != *role);
-        Ok(effect)
+        let current = self.role_or_absent(role);
+        let earlier = self.placement.expired.get(role).copied();
+        if current.holder.is_none() && earlier.is_none() {
+            self.forget_role(role, epoch);
+            return Ok(Effect::Deleted);
+        }
+        let revoked = self.revoke(role, current.epoch, epoch)?;
+        if let Some(last) = self.placement.expired.get_mut(role) {
+            *last = earlier.unwrap_or(*last);
+            last.is_deleted = true;
+        }
+        Ok(revoked)
+    }
+
+    fn forget_role(&mut self, role: &RoleName, epoch: Epoch) {
+        self.roles.remove(role);
+        self.deleted.epoch = epoch;
     }
 
     fn check_version(&self, key: &str, expected: u64) -> Result<(), Refused> {
@@ -689,9 +699,8 @@ mod tests {
         }
     }
 
-    fn delete_role(expected: u64) -> Command {
-        let (role, expected) = (role(), Epoch(expected));
-        Command::Placement(PlacementCommand::DeleteRole { role, expected })
+    fn delete_role() -> Command {
+        Command::Placement(PlacementCommand::DeleteRole { role: role() })
     }
 
     #[test]
@@ -728,29 +737,32 @@ mod tests {
     }
 
     #[test]
-    fn held_role_is_revoked_first_and_then_deleted_without_a_trace() {
-        let mut log = Log::new();
+    fn held_role_is_revoked_first_and_deleted_by_its_release() {
         let spec = crate::control::RoleSpec::new(role(), crate::control::Placement::Voter);
-        let create = Command::Placement(PlacementCommand::CreateRole(spec));
-        assert!(log.append(create).is_ok());
-        assert!(log.append(grant(peer(1, 1), 0)).is_ok());
-        assert_matches!(log.append(delete_role(0)), Err(Refused::StaleEpoch { .. }));
-        assert_eq!(log.state.placement().roles.len(), 1);
-        let revoked = Ok(Effect::Released { epoch: Epoch(4) });
-        assert_eq!(log.append(delete_role(2)), revoked);
-        assert_eq!(log.state.placement().roles, []);
-        assert_eq!(log.state.placement().expired[&role()].epoch, Epoch(2));
-        assert_matches!(log.append(write(2, b"a")), Err(Refused::StaleEpoch { .. }));
-        assert_eq!(log.append(delete_role(4)), Ok(Effect::Deleted));
-        assert!(log.state.roles().is_empty());
-        assert_eq!(*log.state.placement(), PlacementState::default());
-        assert_eq!(log.append(write(2, b"a")), Err(Refused::UnknownRole));
+        let create = || Command::Placement(PlacementCommand::CreateRole(spec.clone()));
+        for is_created_again in [false, true] {
+            let mut log = Log::new();
+            assert!(log.append(create()).is_ok());
+            assert!(log.append(grant(peer(1, 1), 0)).is_ok());
+            for epoch in [Epoch(3), Epoch(4)] {
+                assert_eq!(log.append(delete_role()), Ok(Effect::Released { epoch }));
+            }
+            assert_matches!(log.append(write(2, b"a")), Err(Refused::StaleEpoch { .. }));
+            if is_created_again {
+                assert!(log.append(create()).is_ok());
+            }
+            let (role, expected) = (role(), Epoch(2));
+            assert!(log.append(Command::ReleaseRole { role, expected }).is_ok());
+            let is_gone = log.state.roles().is_empty();
+            assert_eq!(is_gone, !is_created_again);
+            assert_eq!(is_gone, *log.state.placement() == PlacementState::default());
+        }
     }
 
     #[test]
     fn late_first_grant_does_not_bring_a_deleted_role_back() {
         let mut log = Log::new();
-        assert_eq!(log.append(delete_role(0)), Ok(Effect::Deleted));
+        assert_eq!(log.append(delete_role()), Ok(Effect::Deleted));
         let (current, holder) = (Epoch(1), None);
         let refused = Err(Refused::StaleEpoch { current, holder });
         assert_eq!(log.append(grant(peer(1, 1), 0)), refused);
@@ -761,7 +773,7 @@ mod tests {
     #[test]
     fn snapshot_keeps_the_watermarks_of_deletions() {
         let mut log = Log::new();
-        assert!(log.append(delete_role(0)).is_ok());
+        assert!(log.append(delete_role()).is_ok());
         assert!(log.append(grant(peer(1, 1), 1)).is_ok());
         assert!(log.append(write(2, b"a")).is_ok());
         assert!(log.append(delete(2, "k", None)).is_ok());

@@ -159,7 +159,7 @@ pub enum Answer {
     Members(Vec<Member>),
     /// The status of the node.
     Status(Box<Status>),
-    /// The role, if it was ever granted.
+    /// The role, if it was granted and not deleted since.
     Role(Option<RoleState>),
     /// The register, if it exists.
     Register(Option<control::Register>),

@@ -31,7 +31,7 @@ use core::time::Duration;
 
 use super::{NEW_LEADER_GRACE, RETRY, Review, is_stalled};
 use crate::cluster::Cluster;
-use crate::control::{Command, Placement, PlacementCommand, RoleSpec};
+use crate::control::{Command, Placement, PlacementCommand, RoleSpec, RoleState};
 use crate::id::{Epoch, NodeId, Peer, RoleName};
 use crate::time::Time;
 
@@ -99,9 +99,9 @@ struct Proposal {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Roles {
     under_way: BTreeMap<RoleName, Proposal>,
-    /// For each exclusive role: its holder, or `None` once it is revoked, and the latest time at
+    /// For each exclusive or revoked role: its state at the last review, and the latest time at
     /// which the lease can have begun. Later renewals are in `Cluster::lease_requests`.
-    leases: BTreeMap<RoleName, (Option<Peer>, Time)>,
+    leases: BTreeMap<RoleName, (RoleState, Time)>,
     /// When nodes lost a role because they were gone, or gave back an exclusive one.
     cooldowns: BTreeMap<NodeId, Time>,
 }
@@ -121,13 +121,12 @@ impl Roles {
             now.since(proposal.at) < RETRY && state.epoch == proposal.expected && !drains
         });
         self.cooldowns.retain(|_, at| now.since(*at) < COOLDOWN);
-        // An entry that misses a grant or a revocation would let a later lease begin too early.
         self.leases
             .retain(|role, _| cluster.state.role(role).is_some());
         for spec in specs(configured, cluster) {
             self.place(spec, review);
         }
-        self.revoke_unplaced(configured, review);
+        self.free_unplaced(configured, review);
         for proposal in self.under_way.values() {
             review.again_at(proposal.at + RETRY);
         }
@@ -144,12 +143,9 @@ impl Roles {
             None => expired.map_or(Duration::ZERO, |it| it.lease),
         };
         // When the holder of an exclusive role has stopped, if it does not ask again (I4).
-        let lease_end = || self.lease_start(&role, state.holder, review) + lease + lease / 10;
+        let lease_end = || self.lease_start(&role, state, review) + lease + lease / 10;
         // An earlier leader may have had another spec.
         let stopped = (spec.exclusive || expired.is_some()).then(lease_end);
-        if stopped.is_none() {
-            self.leases.remove(&role);
-        }
         if self.under_way.contains_key(&role) {
             return;
         }
@@ -212,33 +208,46 @@ impl Roles {
         });
     }
 
-    /// Revokes the roles without a spec whose holders drain, such as one that was taken out of the
-    /// configuration. Otherwise their drains would never finish.
-    fn revoke_unplaced(&mut self, configured: &[RoleSpec], review: &mut Review) {
+    /// Frees the roles that are not placed. It releases a deleted role after the lease. It revokes a
+    /// role that no spec names when the holder drains, or else that drain would never finish.
+    fn free_unplaced(&mut self, configured: &[RoleSpec], review: &mut Review) {
         let Review { now, cluster, .. } = *review;
         for (role, state) in cluster.state.roles() {
-            if state.holder.is_some_and(|it| cluster.is_draining(it))
-                && !self.under_way.contains_key(role)
+            let last = cluster.state.placement().expired.get(role);
+            let expected = state.epoch;
+            let command = if self.under_way.contains_key(role) {
+                continue;
+            } else if let Some(last) = last.filter(|last| last.is_deleted) {
+                let stopped = self.lease_start(role, *state, review) + last.lease + last.lease / 10;
+                if now < stopped {
+                    review.again_at(stopped);
+                    continue;
+                }
+                let role = role.clone();
+                Command::ReleaseRole { role, expected }
+            } else if state.holder.is_some_and(|it| cluster.is_draining(it))
                 && specs(configured, cluster).all(|spec| spec.name != *role)
             {
-                let (role, expected) = (role.clone(), state.epoch);
-                let proposal = Proposal {
-                    at: now,
-                    expected,
-                    holder: None,
-                    kind: (Placement::Voter, true),
-                };
-                self.under_way.insert(role.clone(), proposal);
                 // Other nodes may configure it as exclusive, so a successor must wait (I4).
-                let expire = PlacementCommand::ExpireRole { role, expected };
-                review.propose(Command::Placement(expire));
-            }
+                let role = role.clone();
+                Command::Placement(PlacementCommand::ExpireRole { role, expected })
+            } else {
+                continue;
+            };
+            let proposal = Proposal {
+                at: now,
+                expected,
+                holder: None,
+                kind: (Placement::Voter, true),
+            };
+            self.under_way.insert(role.clone(), proposal);
+            review.propose(command);
         }
     }
 
     /// When the lease of an exclusive role began at the latest: that of its holder, or of the node
     /// that it was taken from.
-    fn lease_start(&mut self, role: &RoleName, holder: Option<Peer>, review: &Review) -> Time {
+    fn lease_start(&mut self, role: &RoleName, state: RoleState, review: &Review) -> Time {
         let Review { now, cluster, .. } = *review;
         let began = |holder: Option<Peer>, at_least: Time| {
             if holder == Some(cluster.me) {
@@ -248,16 +257,23 @@ impl Roles {
             let asked = holder.and_then(|it| cluster.lease_requests?.get(&it.node).copied());
             asked.map_or(at_least, |asked| asked.max(at_least))
         };
+        let expired = cluster.state.placement().expired.get(role);
         let since = match self.leases.get(role).copied() {
-            Some((known, since)) if known == holder => since,
-            Some((Some(last), since)) if holder.is_none() => {
-                self.cooldowns.insert(last.node, now);
+            Some((known, since)) if known == state => since,
+            // Unless the role has had another holder since the last review.
+            Some((known, since))
+                if let (Some(last), None) = (known.holder, state.holder)
+                    && expired.is_none_or(|it| it.epoch == known.epoch) =>
+            {
+                if !expired.is_some_and(|it| it.is_deleted) {
+                    self.cooldowns.insert(last.node, now);
+                }
                 began(Some(last), since)
             }
             Some(_) | None => now,
         };
-        self.leases.insert(role.clone(), (holder, since));
-        began(holder, since)
+        self.leases.insert(role.clone(), (state, since));
+        began(state.holder, since)
     }
 
     /// Whether the report of a voter, which may have the most data, may still be on its way. One is
@@ -368,8 +384,11 @@ fn specs<'a>(
     configured: &'a [RoleSpec],
     cluster: &'a Cluster,
 ) -> impl Iterator<Item = &'a RoleSpec> {
-    let created = &cluster.state.placement().roles;
-    let is_kept = |spec: &&RoleSpec| created.iter().all(|it| it.name != spec.name);
+    let placement = cluster.state.placement();
+    let created = &placement.roles;
+    let is_kept = |spec: &&RoleSpec| {
+        created.iter().all(|it| it.name != spec.name) && !placement.is_being_deleted(&spec.name)
+    };
     configured.iter().filter(is_kept).chain(created)
 }
 

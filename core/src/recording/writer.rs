@@ -32,7 +32,7 @@ use crate::time::Time;
 
 /// The format this version writes and reads. A recording encodes `Config`, `Command` and `Answer`
 /// by position: raise this when a key is added, or a key or variant is moved or removed.
-pub const FORMAT: u32 = 18;
+pub const FORMAT: u32 = 19;
 
 pub(super) const MAGIC: [u8; 8] = *b"QUORLIFE";
 /// The version of this crate.

@@ -499,10 +499,7 @@ fn command_variants() -> Vec<(&'static str, Command)> {
         ("set-strategy-locality", Strategy::LocalityAware),
     ];
     let spec = RoleSpec::new(role.clone(), control::Placement::Leader);
-    let delete = PlacementCommand::DeleteRole {
-        role: role.clone(),
-        expected,
-    };
+    let delete = PlacementCommand::DeleteRole { role: role.clone() };
     let expire = PlacementCommand::ExpireRole { role, expected };
     let end = |end| PlacementCommand::EndRestart { plan: index, end };
     let lease = Duration::from_secs(10);

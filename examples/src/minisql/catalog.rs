@@ -18,7 +18,7 @@ pub(crate) struct Catalog {
     pub(crate) tables: BTreeMap<String, Table>,
     /// How many tables were ever created.
     created: u64,
-    /// The roles of all tables, also of dropped ones: a cluster never forgets a role.
+    /// The roles of all tables, also of dropped ones: minisql deletes no role.
     roles: BTreeSet<RoleName>,
 }
 

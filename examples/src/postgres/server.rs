@@ -666,7 +666,7 @@ impl Server {
         self.replace(&new)
     }
 
-    /// Switches to a new data directory. The previous one is kept with the suffix `old` until the
+    /// Switches to a new data directory. The previous one is kept as `main.quorate-old` until the
     /// next switch.
     fn replace(&self, new: &Path) -> Result<(), Failure> {
         let (data, old) = (&self.config.data, self.beside_data("quorate-old"));

@@ -1,7 +1,6 @@
 //! The host's API for roles: [`RoleHandle`] and [`HeldRole`].
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -128,8 +127,9 @@ impl<S: Runtime> RoleHandle<S> {
     pub async fn create(&self, placement: Placement) -> Result<(), Error> {
         let known = self.current_spec().await?;
         // A spec in the log would override the configuration files, which may set more than ours.
-        if self.state().is_some() {
-            let role = self.name()?.clone();
+        let role = self.name()?.clone();
+        let view = self.manager.view().await?;
+        if view.roles.contains_key(&role) && !view.placement.is_being_deleted(&role) {
             let spec = known.as_ref().ok_or(Error::RoleNotConfigured { role })?;
             if spec.placement == placement {
                 return Ok(());
@@ -156,15 +156,10 @@ impl<S: Runtime> RoleHandle<S> {
     /// Catches up with the log, then returns the spec from the log or from the configuration.
     async fn current_spec(&self) -> Result<Option<RoleSpec>, Error> {
         let name = self.name()?;
-        Ok(self.latest_view().await?.role_spec(name).cloned())
-    }
-
-    /// Returns a view that shows every entry that was committed before this call.
-    async fn latest_view(&self) -> Result<Arc<PublishedView>, Error> {
         if let Err(error) = self.manager.catch_up().await {
             return Err(self.manager.with_problems(error).await);
         }
-        self.manager.view().await
+        Ok(self.manager.view().await?.role_spec(name).cloned())
     }
 
     async fn propose_spec(
@@ -183,49 +178,28 @@ impl<S: Runtime> RoleHandle<S> {
         Ok(())
     }
 
-    /// Deletes the role for the whole cluster, and returns when no node may act on it. The holder
-    /// loses the role at once. The call then waits for its [release](HeldRole::release), or else
-    /// for 1.1 times its `control.role_lease`. A role that is created again gets higher epochs.
+    /// Deletes the role for the whole cluster. Its holder loses it at once. The call then waits
+    /// until the holder has [released](HeldRole::release) it, or its lease is over; during a pause
+    /// of placement only a release counts. If the role is not exclusive, an earlier holder that is
+    /// cut off may still act until its own lease ends.
     ///
-    /// It is safe to repeat, and succeeds if the role does not exist. After an error, or if the
-    /// future is dropped, the role may remain without a holder: call this again.
+    /// A role that is created again gets higher epochs; creating it also ends this wait. A role
+    /// that other nodes configure returns when one of them leads. The call succeeds if the role
+    /// does not exist. If the future is dropped, the role may still be deleted.
     ///
     /// # Errors
-    /// [`Error::RoleKept`] when a configuration has the role, or the role is created again during
-    /// the call. [`Error::Name`] when the name is malformed. [`Error::NotDecided`] when this node
-    /// does not vote. [`Error::NoDecision`] without a quorum.
+    /// [`Error::RoleConfigured`] when this node's configuration has the role. [`Error::Name`] when
+    /// the name is malformed. [`Error::NotDecided`] when this node does not vote.
+    /// [`Error::NoDecision`] without a quorum.
     pub async fn delete(&self) -> Result<(), Error> {
-        let (name, runtime) = (self.name()?, &self.manager.inner.runtime);
-        let mut is_revoked = false;
-        loop {
-            let view = self.latest_view().await?;
-            let RoleState { epoch, holder } = view.role_or_absent(name);
-            let is_placed = holder.is_some() || view.role_spec(name).is_some();
-            if view.is_configured(name) || is_revoked && is_placed {
-                return Err(Error::RoleKept { role: name.clone() });
-            }
-            if !is_placed && !view.roles.contains_key(name) {
-                return Ok(());
-            }
-            // The last holder has got no renewal since this view, which shows the revocation.
-            if let Some(last) = view.placement.expired.get(name) {
-                let has_changed = |it: &PublishedView| it.role_or_absent(name).epoch != epoch;
-                let changed = self.when(|view| has_changed(view).then_some(()));
-                if let Some(changed) = runtime.within(last.lease + last.lease / 10, changed).await {
-                    changed?;
-                    continue;
-                }
-            }
-            let (role, expected) = (name.clone(), epoch);
-            let delete =
-                control::Command::Placement(PlacementCommand::DeleteRole { role, expected });
-            match self.manager.decide(delete).await {
-                Ok(Effect::Deleted) => return Ok(()),
-                Ok(_) => is_revoked = true,
-                Err(Error::NotDecided(control::Refused::StaleEpoch { .. })) => {}
-                Err(error) => return Err(error),
-            }
+        let (name, role) = (self.name()?, self.name()?.clone());
+        if self.manager.view().await?.is_configured(name) {
+            return Err(Error::RoleConfigured { role });
         }
+        let delete = control::Command::Placement(PlacementCommand::DeleteRole { role });
+        self.manager.decide(delete).await?;
+        let is_done = |view: &PublishedView| !view.placement.is_being_deleted(name);
+        self.when(|view| is_done(view).then_some(())).await
     }
 
     /// Returns the role's epoch and holder, as far as this node has applied the log. `None` if the

@@ -168,7 +168,9 @@ impl ModelBuilder {
     fn on_command(&mut self, node: NodeId, event: &Input) {
         if let Input::Command { ticket, command } = event
             && let Command::Propose { request, command } = command
-            && let ControlCommand::Write { .. } | ControlCommand::WriteIf { .. } = command
+            && let ControlCommand::Write { .. }
+            | ControlCommand::WriteIf { .. }
+            | ControlCommand::Delete { .. } = command
         {
             let name = request.map_or("a write".to_string(), |(client, request)| {
                 format!("{client} {request}")
@@ -191,6 +193,7 @@ impl ModelBuilder {
         };
         let (kind, result) = match outcome {
             Ok(Effect::Written { .. }) => ("acked", format!("written at {index}")),
+            Ok(Effect::Deleted) => ("acked", format!("deleted at {index}")),
             Err(Refused::StaleEpoch { .. }) => ("stale", "refused: its epoch is stale".into()),
             Err(why @ Refused::OtherVersion { .. }) => ("conflict", format!("refused: {why}")),
             Ok(_) | Err(_) => return,

@@ -487,7 +487,7 @@ async fn configured_role_is_not_deleted<S: Runtime>() {
     manager.start().await.expect("it starts");
     let before = acquired(&manager).await.epoch();
     let deleted = manager.role(ROLE).delete().await;
-    assert_eq!(deleted, Err(Error::RoleKept { role }));
+    assert_eq!(deleted, Err(Error::RoleConfigured { role }));
     assert_eq!(manager.role(ROLE).state().map(|it| it.epoch), Some(before));
 }
 

@@ -12,7 +12,7 @@ use quorate_tokio::core::durable::STALL_TIMEOUT;
 use quorate_tokio::core::node::{Answer, Command};
 use quorate_tokio::core::raft::Role;
 use quorate_tokio::core::voters::VoterChange;
-use quorate_tokio::id::LogIndex;
+use quorate_tokio::id::{LogIndex, RoleName};
 use quorate_tokio::{
     Client, Error as CallError, HOME_DEFAULT, HOME_VARIABLE, Holder, Identity, Level, Member,
     NodeId, Refusal, State, Status, parse_duration,
@@ -81,6 +81,18 @@ pub(crate) enum Leader {
         /// The new leader; by default the voter that is best prepared.
         #[arg(long, value_name = "NODE", value_parser = node)]
         to: Option<NodeId>,
+    },
+}
+
+#[derive(Subcommand)]
+pub(crate) enum RoleCommand {
+    /// Take a role from its holder, and forget it. A role of a node's configuration returns.
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        /// The role, such as orders/primary.
+        #[arg(value_parser = RoleName::new)]
+        role: RoleName,
     },
 }
 
@@ -656,6 +668,21 @@ async fn follows_log(target: &Target, member: &Member, recent: LogIndex) -> bool
         Some(!is_stalled && until(&client, Duration::from_secs(1), follows).await.ok()?)
     };
     matches!(timeout(Duration::from_secs(3), asked).await, Ok(Some(true)))
+}
+
+pub(crate) async fn role(RoleCommand::Delete { target, role }: &RoleCommand) -> Result<Report> {
+    let client = target.connect().await?;
+    catch_up(&client).await?;
+    let before = cluster(&client).await?;
+    // The page lacks a role that was created and never granted, so this deletes any name.
+    let delete = PlacementCommand::DeleteRole { role: role.clone() };
+    decide(&client, control::Command::Placement(delete)).await?;
+    let mut granted = before["roles"].as_array().into_iter().flatten();
+    let text = match granted.any(|it| it["name"] == role.as_str()) {
+        true => format!("{role} is deleted; a node that held it stops within its lease\n"),
+        false => format!("{role} does not exist; `quorate status` lists the roles\n"),
+    };
+    Ok(Report::of_text(text))
 }
 
 pub(crate) async fn pause(options: &Pause) -> Result<Report> {

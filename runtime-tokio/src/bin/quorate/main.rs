@@ -45,6 +45,9 @@ enum Command {
     /// Make another voter the leader.
     #[command(subcommand)]
     Leader(cluster::Leader),
+    /// Delete a role.
+    #[command(subcommand)]
+    Role(cluster::RoleCommand),
     /// Move leadership and roles away from a node before it is stopped.
     Drain(cluster::Drain),
     /// Restart the nodes one after the other, while the others serve.
@@ -87,6 +90,7 @@ async fn run(command: Command, format: Format) -> Result<Report> {
         Command::Links(target) => cluster::links(&target).await,
         Command::Events(options) => events::events(&options, format).await,
         Command::Leader(options) => cluster::leader(&options).await,
+        Command::Role(options) => cluster::role(&options).await,
         Command::Drain(options) => cluster::drain(&options).await,
         Command::Restart(options) => events::restart(&options, format).await,
         Command::Pause(options) => cluster::pause(&options).await,
