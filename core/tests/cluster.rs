@@ -494,6 +494,51 @@ fn role_that_is_created_during_its_deletion_waits_for_the_lease_of_its_last_hold
 }
 
 #[test]
+fn leader_does_not_count_a_lease_from_the_renewals_of_an_earlier_holder() {
+    let mut cluster = formed_cluster(3, 3);
+    let leader = cluster.leader().expect("there is a leader");
+    let role = RoleName::new("device").expect("a name");
+    let create = |exclusive| {
+        let spec = RoleSpec::new(role.clone(), Placement::Voter);
+        PlacementCommand::CreateRole(RoleSpec { exclusive, ..spec })
+    };
+    let holder = |cluster: &Cluster| role_state(cluster, &role).holder.map(|it| it.node.0);
+    place(&mut cluster, create(true));
+    cluster.run_for(1_000);
+    let first = holder(&cluster)
+        .filter(|it| *it != leader)
+        .expect("a follower");
+    // The leader follows no lease of a role that is not exclusive.
+    place(&mut cluster, create(false));
+    cluster.kill(first);
+    cluster.run_for(10_000);
+    assert!(holder(&cluster).is_some_and(|it| it != first));
+    delete_role(&mut cluster, &role);
+    place(&mut cluster, create(true));
+    cluster.run_for(2_700);
+    assert_eq!(holder(&cluster), None);
+}
+
+#[test]
+fn deletion_of_a_role_does_not_count_against_its_holder() {
+    let mut cluster = formed_cluster(3, 3);
+    let holders = ["first", "second"].map(|name| {
+        let role = RoleName::new(name).expect("a name");
+        let spec = RoleSpec::new(role.clone(), Placement::Voter);
+        let create = PlacementCommand::CreateRole(RoleSpec {
+            exclusive: true,
+            ..spec
+        });
+        place(&mut cluster, create);
+        cluster.run_for(1_000);
+        let holder = role_state(&cluster, &role).holder;
+        delete_role(&mut cluster, &role);
+        holder.expect("it is granted")
+    });
+    assert_eq!(holders[0], holders[1]);
+}
+
+#[test]
 fn configured_role_returns_after_its_deletion() {
     let mut cluster = formed_cluster(3, 3);
     delete_role(&mut cluster, &primary());

@@ -301,6 +301,16 @@ async fn agent_releases_a_revoked_role_once_its_program_has_stopped() {
 }
 
 #[tokio::test]
+async fn agent_creates_a_deleted_role_again() {
+    let mut cluster = Cluster::new("[1, 2]").await;
+    let role = cluster.role("writer").await;
+    cluster.start_agent(WRITER, Stdio::null());
+    cluster.until_held(&role, true).await;
+    role.delete().await.expect("a quorum");
+    cluster.until_held(&role, true).await;
+}
+
+#[tokio::test]
 async fn role_without_commands_is_given_back_each_time() {
     let mut cluster = Cluster::new("[1, 2]").await;
     let (_writer, other) = (cluster.role("writer").await, cluster.node.role("other"));

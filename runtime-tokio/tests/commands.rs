@@ -694,9 +694,9 @@ async fn role_delete_takes_the_role_from_its_holder() {
     role.create(Placement::Voter).await.expect("it leads");
     let held = role.acquired().await.expect("it runs");
     let text = cluster.ask("role delete", "olt").await.expect("it leads");
-    assert!(text.contains("olt does not exist"), "{text}");
+    assert!(text.contains("never granted"), "{text}");
     let text = cluster.ask("role delete", "old").await.expect("it leads");
-    assert!(text.contains("old is deleted"), "{text}");
+    assert!(text.contains("stops within its lease"), "{text}");
     held.lost().await;
     held.release().await.expect("it leads");
     assert_eq!(role.state(), None);

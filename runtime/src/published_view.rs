@@ -309,6 +309,11 @@ impl PublishedView {
         self.roles.get(role).copied().unwrap_or(self.absent_role)
     }
 
+    /// Whether a role was granted, and no deletion has begun since.
+    pub(crate) fn has_role(&self, role: &RoleName) -> bool {
+        self.roles.contains_key(role) && !self.placement.is_being_deleted(role)
+    }
+
     /// Whether this node's configuration has the role.
     pub(crate) fn is_configured(&self, role: &RoleName) -> bool {
         let mut configured = self

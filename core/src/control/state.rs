@@ -454,6 +454,12 @@ impl State {
         self.placement.roles.retain(|spec| spec.name != *role);
         let current = self.role_or_absent(role);
         let earlier = self.placement.expired.get(role).copied();
+        if earlier.is_some_and(|last| last.is_deleted) {
+            // With a new epoch, the leader would begin its wait again.
+            return Ok(Effect::Released {
+                epoch: current.epoch,
+            });
+        }
         if current.holder.is_none() && earlier.is_none() {
             self.forget_role(role, epoch);
             return Ok(Effect::Deleted);
@@ -744,8 +750,11 @@ mod tests {
             let mut log = Log::new();
             assert!(log.append(create()).is_ok());
             assert!(log.append(grant(peer(1, 1), 0)).is_ok());
-            for epoch in [Epoch(3), Epoch(4)] {
-                assert_eq!(log.append(delete_role()), Ok(Effect::Released { epoch }));
+            for _ in 0..2 {
+                assert_eq!(
+                    log.append(delete_role()),
+                    Ok(Effect::Released { epoch: Epoch(3) })
+                );
             }
             assert_matches!(log.append(write(2, b"a")), Err(Refused::StaleEpoch { .. }));
             if is_created_again {

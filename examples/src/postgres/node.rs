@@ -239,13 +239,14 @@ impl Node {
         }
     }
 
-    /// A node that was away may not vote yet, and then cannot do this; it need not.
+    /// Creates the role, also after an operator has deleted it. A node that was away may not vote
+    /// yet, and then cannot do this; it need not.
     async fn create_role(self: Arc<Self>) {
-        while self.role.state().is_none() {
-            let create = self
-                .role
-                .create_with(Placement::Voter, |it| it.exclusive = true);
-            let _next_time = create.await;
+        loop {
+            if self.role.state().is_none() {
+                let create = (self.role).create_with(Placement::Voter, |it| it.exclusive = true);
+                let _next_time = create.await;
+            }
             sleep(PUBLISH_INTERVAL).await;
         }
     }

@@ -128,8 +128,7 @@ impl<S: Runtime> RoleHandle<S> {
         let known = self.current_spec().await?;
         // A spec in the log would override the configuration files, which may set more than ours.
         let role = self.name()?.clone();
-        let view = self.manager.view().await?;
-        if view.roles.contains_key(&role) && !view.placement.is_being_deleted(&role) {
+        if self.manager.view().await?.has_role(&role) {
             let spec = known.as_ref().ok_or(Error::RoleNotConfigured { role })?;
             if spec.placement == placement {
                 return Ok(());
@@ -335,7 +334,7 @@ impl<S: Runtime> RoleHandle<S> {
             return granted.await.unwrap_or(Err(Refusal::Unknown.into()))?;
         }
         // The grant would create the role.
-        if spec.is_none() && !view.roles.contains_key(&role) {
+        if spec.is_none() && !view.has_role(&role) {
             return Err(Error::UnknownRole { role });
         }
         if spec.is_none() && state.holder.is_some() && ended.is_none() {

@@ -408,7 +408,15 @@ async fn serve(
     if create(&manager, &name).await.is_err() {
         return;
     }
-    while let Ok(held) = manager.role(&name).stand_by().await {
+    let role = manager.role(&name);
+    let next_grant = async || {
+        tokio::select! {
+            biased;
+            held = role.stand_by() => held,
+            error = create_again(&manager, &name) => Err(error),
+        }
+    };
+    while let Ok(held) = next_grant().await {
         let epoch = held.epoch().0.to_string();
         let held_here = format!("{name} is held here under epoch {epoch}");
         say(Log::Stdout, &held_here);
@@ -440,7 +448,7 @@ async fn serve(
         }
         if end == End::Failed {
             sleep(AGAIN).await;
-        } else if own_epoch(&manager, &manager.role(&name)) == Some(held.epoch()) {
+        } else if own_epoch(&manager, &role) == Some(held.epoch()) {
             // Only the lease has expired, or the node drains and `stand_by` releases the role.
             // During a pause no node would get a released role.
             continue;
@@ -469,6 +477,20 @@ async fn create(manager: &ClusterNetworkManager, name: &str) -> std::result::Res
             give_back(manager, name, epoch).await;
         }
         sleep(AGAIN).await;
+    }
+}
+
+/// Creates a role again whenever an operator has deleted it. Returns when the node has stopped.
+async fn create_again(manager: &ClusterNetworkManager, name: &str) -> Error {
+    loop {
+        sleep(AGAIN).await;
+        if manager.role(name).state().is_none() {
+            if let Err(error) = create(manager, name).await {
+                return error;
+            }
+            // It may only lack a candidate, and each attempt is an entry of the log.
+            sleep(AGAIN * 10).await;
+        }
     }
 }
 

@@ -86,7 +86,7 @@ pub(crate) enum Leader {
 
 #[derive(Subcommand)]
 pub(crate) enum RoleCommand {
-    /// Take a role from its holder, and forget it. A role of a node's configuration returns.
+    /// Take a role from its holder, and forget it. A role of `[[roles]]` or `agent.toml` returns.
     Delete {
         #[command(flatten)]
         target: Target,
@@ -680,7 +680,7 @@ pub(crate) async fn role(RoleCommand::Delete { target, role }: &RoleCommand) -> 
     let mut granted = before["roles"].as_array().into_iter().flatten();
     let text = match granted.any(|it| it["name"] == role.as_str()) {
         true => format!("{role} is deleted; a node that held it stops within its lease\n"),
-        false => format!("{role} does not exist; `quorate status` lists the roles\n"),
+        false => format!("{role} is deleted, but was never granted: check the name\n"),
     };
     Ok(Report::of_text(text))
 }
