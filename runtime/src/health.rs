@@ -105,8 +105,9 @@ impl HealthCheckResult {
         problems.extend(problem_of_pause(view));
         problems.extend(view.crowded_zone.as_ref().map(|zone| {
             format!(
-                "the loss of the zone {zone} would end the quorum. Its votes move to other zones \
-                 by themselves; if this lasts, switch over the roles of one of its voters"
+                "the loss of the zone {zone} would end the quorum. Its votes move to learners of \
+                 other zones by themselves; if this lasts, add such a node, switch over the roles \
+                 of one of its voters, or demote voters with `quorate voters --remove`"
             )
         }));
         let own = view.is_disk_stalled.then_some(&status.me.node);

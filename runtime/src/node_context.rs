@@ -221,6 +221,20 @@ impl<S: Runtime> NodeContext<S> {
         let mut problems = Vec::from_iter(self.refusals.superseded(now));
         problems.extend(self.machines.problems(now, BATCH_SLOW));
         problems.extend(self.machines.unopened());
+        let me = self.name.node;
+        // Only then, because the status scans all sessions.
+        if self
+            .published
+            .is(|it| it.placement.draining.keys().any(|node| *node != me))
+            && let status = self.services.sessions(now)
+            && status.without_backup > 0
+            && status.sessions > 0
+        {
+            problems.push(format!(
+                "the sessions on {me} have no backup, and a restart would lose them: end the drain \
+                 of another node, or add one"
+            ));
+        }
         problems.extend(self.services.transactions().problem(now));
         problems.extend(self.identity_error().as_ref().map(|error| {
             let node = self.name.node;

@@ -203,10 +203,10 @@ impl<'a> View<'a> {
         self.node.placement.is_advised_to_stop()
     }
 
-    /// A zone whose loss would end the quorum, although learners of other zones could prevent that.
+    /// A zone whose loss would end the quorum, although the members span three zones.
     #[must_use]
     pub fn crowded_zone(&self) -> Option<Zone> {
-        self.node.placement.crowded_zone(&cluster!(self.node))
+        crate::placement::crowded_zone(&cluster!(self.node))
     }
 
     /// Whether the disk has completed no write since it was reported as stalled.

@@ -36,12 +36,13 @@ use core::time::Duration;
 pub use roles::{CANDIDATE_PREFIX, Candidate};
 pub use timeline::Failover;
 pub use voters::Config;
+pub(crate) use voters::crowded_zone;
 
 use crate::cluster::Cluster;
 use crate::control::{Command, PlacementCommand, RestartEnd, RestartPlan, State};
 pub use crate::control::{Placement, RoleSpec};
 use crate::histogram::Histogram;
-use crate::id::{LogIndex, NodeId, Peer, Zone};
+use crate::id::{LogIndex, NodeId, Peer};
 use crate::membership::{self, Member};
 use crate::metric::metrics;
 use crate::time::{Deadline, Time, Timer, Wake};
@@ -295,12 +296,6 @@ impl Placer {
     #[must_use]
     pub fn lease_end(&self, me: Peer, state: &State) -> Option<Time> {
         self.lease.end(state.placement().lease_of(me))
-    }
-
-    /// A zone whose loss would end the quorum, although learners of other zones could prevent that.
-    #[must_use]
-    pub fn crowded_zone(&self, cluster: &Cluster<'_>) -> Option<Zone> {
-        self.voters.crowded_zone(cluster)
     }
 
     /// Whether this node declared `member` dead while it may have been cut off itself, and the

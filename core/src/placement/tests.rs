@@ -835,11 +835,49 @@ mod voters {
             (five, "a a b b w c", None),
         ] {
             let mut fixture = in_zones(voters, zones);
-            let reported = fixture.placer.crowded_zone(&fixture.owners.cluster());
-            assert_eq!(reported.is_some(), expected.is_some(), "{zones}");
+            // There, only fewer voters help.
+            let is_crowded = expected.is_some() || zones == "a a a a a b c";
+            let reported = crowded_zone(&fixture.owners.cluster());
+            assert_eq!(reported.is_some(), is_crowded, "{zones}");
             assert_eq!(step(&mut fixture, 30, tick), None, "{zones}");
             assert_eq!(step(&mut fixture, 31, tick), expected, "{zones}");
         }
+    }
+
+    #[test]
+    fn voters_do_not_grow_into_a_majority_of_one_zone() {
+        for (zones, expected) in [
+            ("a b c a a", None),
+            ("a b c a a b", change(&[], &[4, 6])),
+            ("a a b c a", None),
+            ("a a b a a", change(&[], &[4, 5])),
+            ("a b  a a", change(&[], &[4, 5])),
+        ] {
+            let mut fixture = voter_management(&[1, 2, 3], 5);
+            for (node, zone) in (1..).zip(zones.split(' ')) {
+                let zone = Some(zone).filter(|it| !it.is_empty());
+                step(&mut fixture, 0, alive(node, zone));
+            }
+            assert_eq!(step(&mut fixture, 1, leading), expected, "{zones}");
+        }
+    }
+
+    #[test]
+    fn voters_do_not_grow_in_one_zone_while_another_is_down() {
+        let mut fixture = voter_management(&[1, 2, 3], 5);
+        for (node, zone) in (1..).zip(["a", "a", "b", "a", "a"]) {
+            step(&mut fixture, 0, alive(node, Some(zone)));
+        }
+        fixture.set_member(peer(6, 1), MemberState::Dead, |it| {
+            it.zone = Zone::new("c").ok()
+        });
+        assert_eq!(step(&mut fixture, 1, leading), None);
+    }
+
+    #[test]
+    fn four_voters_in_three_zones_are_reported() {
+        let fixture = in_zones(&[1, 2, 3, 4], "b a a c");
+        assert_eq!(crowded_zone(&fixture.owners.cluster()), Zone::new("a").ok());
     }
 
     #[test]

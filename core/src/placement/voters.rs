@@ -18,7 +18,7 @@
 //!   exception is a node that is removed or leaves: it loses its vote unless it is the last voter,
 //!   or the others would have no live majority. If the removal takes several steps, dead voters are
 //!   removed first.
-//! * I3. A witness becomes a voter only as the last of a change, when no other live learner is left
+//! * I3. A witness becomes a voter only as the last of a change, when no other learner is ready
 //!   for that place, or none in a zone that needs the vote; the number of voters is odd then, and
 //!   most of them are live members that are no witnesses. No voter is removed if that would leave
 //!   less than such a majority. A rebuilt witness gets its own vote back, like any voter.
@@ -26,6 +26,8 @@
 //!   voters can grow: no role is served while only witnesses vote.
 //! * I5. A live voter loses its vote for the sake of zones only if the nodes allow a spread that
 //!   survives the loss of any zone, and only if it does not drain and no role depends on it.
+//! * I6. If the members span three zones, three or more voters do not grow by two that would make
+//!   the quorum depend on one zone. Dead members count: their zone may return.
 //!
 //! Whether a learner holds enough of the log is judged by Raft, which refuses it until then.
 //!
@@ -64,7 +66,8 @@ settings! {
         /// each restart; longer delays the return to full fault tolerance.
         replace_after: Duration = secs(30), wan secs(120); secs(1) => secs(86_400);
         /// If the loss of one zone would end the quorum, and other zones have learners that can
-        /// prevent that, move votes to them: one in each `replace_after`.
+        /// prevent that, move votes to them: one in each `replace_after`. Add no voters that would
+        /// give one zone a majority.
         rebalance_zones: bool = true; false => true;
     }
 }
@@ -237,7 +240,15 @@ impl VoterManagement {
         if spares.len() < wanted {
             return None;
         }
-        swap(&spares, &BTreeSet::new(), wanted, cluster).filter(|growth| growth.add.len() == wanted)
+        let growth = swap(&spares, &BTreeSet::new(), wanted, cluster)?;
+        let members = cluster.membership.members();
+        let members = members.filter(|it| it.state != State::Left);
+        let crowds_a_zone = self.rebalance_zones
+            && wanted == 2
+            && count >= 3
+            && essential_zone(&(cluster.voters.now() | &growth.add), cluster).is_some()
+            && span_three_zones(members);
+        (growth.add.len() == wanted && !crowds_a_zone).then_some(growth)
     }
 
     /// The change that replaces this leader, if it is a witness and the only voter (I4).
@@ -258,7 +269,7 @@ impl VoterManagement {
         let change = (!is_restarting).then(|| self.to_other_zone(cluster, is_free));
         let Some(change) = change.flatten() else {
             self.unbalanced = None;
-            if self.crowded_zone(cluster).is_some() {
+            if self.to_other_zone(cluster, |_, _| true).is_some() {
                 // A candidate's report may allow the move, and reports do not wake placement.
                 review.wake(now + self.replace_after, Wake::VoterManagement);
             }
@@ -271,12 +282,6 @@ impl VoterManagement {
         (due <= now).then_some(change)
     }
 
-    /// A zone that should give up a vote. Roles may keep it from doing so (I5).
-    pub(super) fn crowded_zone(&self, cluster: &Cluster<'_>) -> Option<Zone> {
-        let change = self.to_other_zone(cluster, |_, _| true)?;
-        cluster.live_member(*change.remove.first()?)?.zone
-    }
-
     /// A swap of a voter, in a zone whose loss would end the quorum, for a learner in a zone that
     /// can take one more vote (I5). `None` while any voter is not live. `is_free` returns whether a
     /// voter may be demoted, given the voters after the swap.
@@ -285,8 +290,6 @@ impl VoterManagement {
         cluster: &Cluster<'_>,
         is_free: impl Fn(Peer, &[NodeId]) -> bool,
     ) -> Option<VoterChange> {
-        // Nodes without a zone could be anywhere. Witnesses without one count as a further zone.
-        let is_placed = |it: &Member| it.zone.is_some() || it.is_witness;
         let voters = cluster.voters.now().iter();
         let voters = voters.map(|it| cluster.live_member(*it).filter(is_placed));
         let voters: Vec<Member> = voters.collect::<Option<_>>()?;
@@ -333,6 +336,35 @@ impl VoterManagement {
         });
         learners.collect()
     }
+}
+
+/// Nodes without a zone could be anywhere. Witnesses without one count as a further zone.
+fn is_placed(member: &Member) -> bool {
+    member.zone.is_some() || member.is_witness
+}
+
+/// Whether three of these members can be voters that survive the loss of any zone.
+fn span_three_zones(members: impl Iterator<Item = Member>) -> bool {
+    BTreeSet::from_iter(members.filter(is_placed).map(|it| it.zone)).len() >= 3
+}
+
+/// A zone without which these voters have no majority. `None` if the zone of any is unknown.
+fn essential_zone(voters: &BTreeSet<NodeId>, cluster: &Cluster<'_>) -> Option<Zone> {
+    let zone_of = |node: &NodeId| Some(cluster.membership.member(*node).filter(is_placed)?.zone);
+    let zones: Vec<Option<Zone>> = voters.iter().map(zone_of).collect::<Option<_>>()?;
+    let outside = |zone: &Option<Zone>| zones.iter().filter(|it| *it != zone).count();
+    let needed = zones
+        .iter()
+        .find(|zone| outside(zone) < majority(zones.len()));
+    needed?.clone()
+}
+
+/// A zone whose loss would end the quorum, although other voters would survive the loss of any.
+pub(crate) fn crowded_zone(cluster: &Cluster<'_>) -> Option<Zone> {
+    let voters = cluster.voters.now();
+    let are_live = voters.iter().all(|it| cluster.live_member(*it).is_some());
+    let zone = essential_zone(voters, cluster).filter(|_| voters.len() >= 3 && are_live)?;
+    span_three_zones(cluster.live()).then_some(zone)
 }
 
 /// A change that removes voters for which there is no replacement: those that the host wants gone,

@@ -2,11 +2,13 @@
 //! rebuilds and rolling restarts end, and leadership, votes, roles and sessions get to nodes that
 //! can serve them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_core::control::sessions::BUCKETS;
 use quorate_core::control::{Placement, State};
 use quorate_core::id::{LogIndex, Peer, RoleName};
+use quorate_core::membership;
 use quorate_core::node::View;
 use quorate_core::placement::{CANDIDATE_PREFIX, Candidate};
 
@@ -99,9 +101,35 @@ pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
         .iter()
         .any(|node| running.iter().all(|it| it.me().node != node));
     let can_replace = config.target > 0 && has_lost_one && learners > 0;
-    let can_grow = all.now().len() + 2 <= config.target && learners > 1;
+    let may_crowd = config.rebalance_zones && any_growth_crowds_a_zone(leader, &able);
+    let can_grow = all.now().len() + 2 <= config.target && learners > 1 && !may_crowd;
     let what = format!("the voters stay {all}, with {learners} learners");
     work(what, config.replace_after).filter(|_| all.is_joint() || can_replace || can_grow)
+}
+
+/// Whether the members span three zones, and one zone would hold a majority of three or more voters
+/// with any two `able` learners added.
+fn any_growth_crowds_a_zone(leader: &View<'_>, able: &[&View<'_>]) -> bool {
+    let votes = |node| leader.raft().voters().contains(node);
+    let members = || {
+        leader
+            .membership()
+            .members()
+            .filter(|it| it.state != membership::State::Left)
+    };
+    let voters = Vec::from_iter(members().filter(|it| votes(it.node)).map(|it| it.zone));
+    let learners = Vec::from_iter(able.iter().filter(|it| !votes(it.me().node)));
+    let is_crowded = |pair: [usize; 2]| {
+        let all = [
+            &voters[..],
+            &pair.map(|at| learners[at].config().zone.clone()),
+        ]
+        .concat();
+        (all.iter()).any(|zone| 2 * all.iter().filter(|it| *it == zone).count() > all.len())
+    };
+    let mut pairs = (0..learners.len()).flat_map(|one| (0..one).map(move |other| [one, other]));
+    let zones = BTreeSet::from_iter(members().map(|it| it.zone));
+    voters.len() >= 3 && zones.len() >= 3 && pairs.all(is_crowded)
 }
 
 /// Whether a node has not declined a role.

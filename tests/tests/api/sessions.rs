@@ -188,6 +188,19 @@ async fn hand_over_fails_when_no_other_node_can_take_the_sessions<S: Runtime>() 
     alone.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_without_a_backup_degrade_the_health() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let all = three::<TokioRuntime>(&TestCluster::new(directory.path())).await;
+    let _session = open(&all[0]).await;
+    for (node, is_alone) in [(1, false), (2, true)] {
+        all[node].drain(TIMEOUT).await.expect("n1 takes over");
+        all[0].read_latest("any").await.expect("a quorum");
+        let problems = all[0].health_check().await.problems.concat();
+        assert_eq!(problems.contains("have no backup"), is_alone, "{problems}");
+    }
+}
+
 /// A drain gives up exclusive roles, and a paused leader would not grant them again.
 async fn leave_during_a_pause_does_not_drain<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
