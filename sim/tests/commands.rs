@@ -527,13 +527,13 @@ fn timeline_says_that_a_fault_comes_before_its_node_has_started() {
                     at 1s disk n4 stall for 1s; cpu n4 slow 1ms for 1s; hostile n4 for 100ms\n\
                     at 2s restart n4\nexpect down n4 by 2.9s\n\
                     at 3s join n4\nexpect alive n4 within 1s\n\
-                    at 4s pause n4 for 100ms; join n1\nend at 5s";
+                    at 4s pause n4 for 100ms; join n4\nend at 5s";
     let out = printed(scenario, &[]);
     for line in [
         "pause n4 (n4 has not started)\n",
         "join n4\n",
         "pause n4 for 100ms\n",
-        "join n1 (no effect: n1 still runs)\n",
+        "join n4 (no effect: n4 still runs)\n",
     ] {
         assert!(out.contains(line), "{line}{out}");
     }

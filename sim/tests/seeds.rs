@@ -727,7 +727,7 @@ fn drain_loses_no_session_to_a_node_that_has_just_crashed() {
                 sessions 40 every 1s\nclients 1 every 1s\n\
                 at 8s crash n5 silently ; ask leader rolling-restart\n\
                 expect sessions lost 0\nend at 25s";
-    let plan = Scenario::parse("drain", text).unwrap().plan(2).unwrap();
+    let plan = Scenario::parse("drain", text).unwrap().plan(4).unwrap();
     let report = des::run(&plan, Options::default());
     assert_eq!((&report.violation, report.unmet().count()), (&None, 0));
     assert!(report.marks.has(Mark::SessionsMoved));

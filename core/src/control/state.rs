@@ -64,7 +64,7 @@ pub struct RoleState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Register {
-    /// Grows by one with each write. It begins at 1, or above the versions of all deleted registers.
+    /// Grows by one with each write. It begins at 1, or above those of all deleted registers.
     pub version: u64,
     /// The epoch it was last written under.
     pub epoch: Epoch,

@@ -208,8 +208,8 @@ impl Roles {
         });
     }
 
-    /// Frees the roles that are not placed. It releases a deleted role after the lease. It revokes a
-    /// role that no spec names when the holder drains, or else that drain would never finish.
+    /// Frees the roles that are not placed. It releases a deleted role after the lease. It revokes
+    /// a role that no spec names when the holder drains, or else that drain would never finish.
     fn free_unplaced(&mut self, configured: &[RoleSpec], review: &mut Review) {
         let Review { now, cluster, .. } = *review;
         for (role, state) in cluster.state.roles() {
