@@ -106,8 +106,9 @@ impl HealthCheckResult {
         problems.extend(view.crowded_zone.as_ref().map(|zone| {
             format!(
                 "the loss of the zone {zone} would end the quorum. Its votes move to learners of \
-                 other zones by themselves; if this lasts, add such a node, switch over the roles \
-                 of one of its voters, or demote voters with `quorate voters --remove`"
+                 other zones by themselves. If this lasts and no node is being rebuilt, add such a \
+                 node, switch over the roles of one of its voters, or demote so many of them at \
+                 once that an odd number votes (`quorate voters --remove`)"
             )
         }));
         let own = view.is_disk_stalled.then_some(&status.me.node);

@@ -13,6 +13,7 @@ use async_lock::Semaphore;
 use futures_lite::FutureExt;
 use quorate_core::balance::Viewpoint;
 use quorate_core::id::{LogIndex, NodeId, Peer as Process};
+use quorate_core::membership::{Member, State};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::time::Time;
 use quorate_core::transport::{Config, Hello, VersionRange};
@@ -221,26 +222,28 @@ impl<S: Runtime> NodeContext<S> {
         let mut problems = Vec::from_iter(self.refusals.superseded(now));
         problems.extend(self.machines.problems(now, BATCH_SLOW));
         problems.extend(self.machines.unopened());
-        let me = self.name.node;
-        // Only then, because the status scans all sessions.
-        if self
-            .published
-            .is(|it| it.placement.draining.keys().any(|node| *node != me))
-            && let status = self.services.sessions(now)
-            && status.without_backup > 0
-            && status.sessions > 0
-        {
-            problems.push(format!(
-                "the sessions on {me} have no backup, and a restart would lose them: end the drain \
-                 of another node, or add one"
-            ));
-        }
+        problems.extend(self.problem_of_sessions(now));
         problems.extend(self.services.transactions().problem(now));
         problems.extend(self.identity_error().as_ref().map(|error| {
             let node = self.name.node;
             format!("{node} keeps its old identity; repair the files before it restarts: {error}")
         }));
         problems
+    }
+
+    /// Describes sessions that have no backup, unless this node is the only one with data.
+    fn problem_of_sessions(&self, now: Time) -> Option<String> {
+        let (me, status) = (self.name.node, self.services.sessions(now));
+        let has_data = |it: &Member| it.node != me && !it.is_witness && it.state != State::Left;
+        let is_exposed = status.without_backup > 0
+            && status.sessions > 0
+            && self.published.is(|view| view.members.iter().any(has_data));
+        is_exposed.then(|| {
+            format!(
+                "the sessions on {me} have no backup, and a restart would lose them: they need \
+                 another node that is alive and does not drain"
+            )
+        })
     }
 
     /// The host problems that take this node out of a load balancer. A single peer's claim of a

@@ -203,10 +203,13 @@ impl<'a> View<'a> {
         self.node.placement.is_advised_to_stop()
     }
 
-    /// A zone whose loss would end the quorum, although the members span three zones.
+    /// A zone whose loss would end the quorum, although the members span three zones. `None` if
+    /// the configuration leaves the zones of the voters to an operator.
     #[must_use]
     pub fn crowded_zone(&self) -> Option<Zone> {
-        crate::placement::crowded_zone(&cluster!(self.node))
+        let config = &self.config().voter_management;
+        let is_automatic = config.rebalance_zones && config.target > 0;
+        crate::placement::crowded_zone(&cluster!(self.node)).filter(|_| is_automatic)
     }
 
     /// Whether the disk has completed no write since it was reported as stalled.

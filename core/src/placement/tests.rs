@@ -850,13 +850,15 @@ mod voters {
             ("a b c a a", None),
             ("a b c a a b", change(&[], &[4, 6])),
             ("a a b c a", None),
+            ("a a b a b w", change(&[], &[5, 6])),
             ("a a b a a", change(&[], &[4, 5])),
             ("a b  a a", change(&[], &[4, 5])),
         ] {
             let mut fixture = voter_management(&[1, 2, 3], 5);
             for (node, zone) in (1..).zip(zones.split(' ')) {
-                let zone = Some(zone).filter(|it| !it.is_empty());
-                step(&mut fixture, 0, alive(node, zone));
+                fixture.set_member(peer(node, 1), MemberState::Alive, |member| {
+                    (member.zone, member.is_witness) = (Zone::new(zone).ok(), zone == "w");
+                });
             }
             assert_eq!(step(&mut fixture, 1, leading), expected, "{zones}");
         }

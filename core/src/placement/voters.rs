@@ -66,8 +66,8 @@ settings! {
         /// each restart; longer delays the return to full fault tolerance.
         replace_after: Duration = secs(30), wan secs(120); secs(1) => secs(86_400);
         /// If the loss of one zone would end the quorum, and other zones have learners that can
-        /// prevent that, move votes to them: one in each `replace_after`. Add no voters that would
-        /// give one zone a majority.
+        /// prevent that, move votes to them: one in each `replace_after`. With three zones, do not grow
+        /// by two voters that would give one zone a majority.
         rebalance_zones: bool = true; false => true;
     }
 }
@@ -240,15 +240,29 @@ impl VoterManagement {
         if spares.len() < wanted {
             return None;
         }
-        let growth = swap(&spares, &BTreeSet::new(), wanted, cluster)?;
-        let members = cluster.membership.members();
-        let members = members.filter(|it| it.state != State::Left);
-        let crowds_a_zone = self.rebalance_zones
-            && wanted == 2
-            && count >= 3
-            && essential_zone(&(cluster.voters.now() | &growth.add), cluster).is_some()
-            && span_three_zones(members);
-        (growth.add.len() == wanted && !crowds_a_zone).then_some(growth)
+        let grow = |spares: &[Member], by| {
+            let growth = swap(spares, &BTreeSet::new(), by, cluster)?;
+            (growth.add.len() == by).then_some(growth)
+        };
+        let growth = grow(&spares, wanted)?;
+        if !self.crowds_a_zone(&growth, cluster) {
+            return Some(growth);
+        }
+        // A witness in another zone may take the second place (I3).
+        let best = grow(&spares, 1)?.add;
+        spares.retain(|it| it.is_witness || best.contains(&it.node));
+        grow(&spares, wanted).filter(|growth| !self.crowds_a_zone(growth, cluster))
+    }
+
+    /// Whether I6 forbids a growth.
+    fn crowds_a_zone(&self, growth: &VoterChange, cluster: &Cluster<'_>) -> bool {
+        let (voters, membership) = (cluster.voters.now(), cluster.membership);
+        let counts = |it: &Member| it.state != State::Left && !membership.is_hearsay(it.node);
+        self.rebalance_zones
+            && growth.add.len() == 2
+            && voters.len() >= 3
+            && essential_zone(&(voters | &growth.add), cluster).is_some()
+            && span_three_zones(membership.members().filter(counts))
     }
 
     /// The change that replaces this leader, if it is a witness and the only voter (I4).
