@@ -66,8 +66,8 @@ settings! {
         /// each restart; longer delays the return to full fault tolerance.
         replace_after: Duration = secs(30), wan secs(120); secs(1) => secs(86_400);
         /// If the loss of one zone would end the quorum, and other zones have learners that can
-        /// prevent that, move votes to them: one in each `replace_after`. With three zones, do not grow
-        /// by two voters that would give one zone a majority.
+        /// prevent that, move votes to them: one in each `replace_after`. With three zones, do not
+        /// grow by two voters that would give one zone a majority.
         rebalance_zones: bool = true; false => true;
     }
 }
