@@ -81,7 +81,7 @@ impl Published {
         let mut given_up = self.given_up.write();
         let is_new = given_up.get(role).is_none_or(|last| *last < epoch);
         if is_new {
-            // Deleted roles must not add up.
+            // Forget deleted roles, or the map would grow without a limit.
             let view = self.view();
             given_up.retain(|role, _| view.as_ref().is_none_or(|it| it.roles.contains_key(role)));
             given_up.insert(role.clone(), epoch);

@@ -138,8 +138,8 @@ impl<S: Runtime> RoleHandle<S> {
     }
 
     /// Creates or changes the role, and lets `adjust` set the other fields of its [`RoleSpec`]. The
-    /// result overrides the configurations of all nodes. Of concurrent calls, the last to
-    /// commit sets the whole spec. If the future is dropped, the role may still be created.
+    /// result overrides the configurations of all nodes. Of concurrent calls, the last to commit
+    /// sets the whole spec. If the future is dropped, the role may still be created.
     ///
     /// # Errors
     /// As [`create`](Self::create), except for [`Error::RoleNotConfigured`].
@@ -191,7 +191,8 @@ impl<S: Runtime> RoleHandle<S> {
     /// the name is malformed. [`Error::NotDecided`] when this node does not vote.
     /// [`Error::NoDecision`] without a quorum.
     pub async fn delete(&self) -> Result<(), Error> {
-        let (name, role) = (self.name()?, self.name()?.clone());
+        let name = self.name()?;
+        let role = name.clone();
         if self.manager.view().await?.is_configured(name) {
             return Err(Error::RoleConfigured { role });
         }
@@ -462,7 +463,7 @@ impl<S: Runtime> HeldRole<S> {
     #[must_use]
     pub fn deadline(&self) -> Option<Time> {
         let context = &self.role.manager.running().ok()?.context;
-        // Before the view is read, because the mark of a deleted role is dropped.
+        // Read this before the view: the node forgets that it gave up a role once that is deleted.
         let has_given_up = context.published.has_given_up(&self.name, self.epoch);
         let view = context
             .published
