@@ -107,8 +107,8 @@ impl HealthCheckResult {
             format!(
                 "the loss of the zone {zone} would end the quorum. Its votes move to learners of \
                  other zones by themselves. If this lasts and no node is being rebuilt, add such a \
-                 node, switch over the roles of one of its voters, or demote so many of them at \
-                 once that an odd number votes (`quorate voters --remove`)"
+                 node, switch over the roles of one of its voters, or demote its voters in one \
+                 change that leaves an odd number (`quorate voters --remove`)"
             )
         }));
         let own = view.is_disk_stalled.then_some(&status.me.node);

@@ -53,8 +53,8 @@ use sessions::Bucket;
 pub use sessions::{SessionCommand, SessionEffect};
 pub use snapshot_item::SnapshotItem;
 pub use state::{
-    Applied, CLIENTS_MAX, DedupEntry, Deleted, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register,
-    RoleState, State,
+    Applied, CLIENTS_MAX, DedupEntry, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, RoleState,
+    State, Watermarks,
 };
 pub use strategy::{Strategy, Weights};
 pub use transactions::{TransactionCommand, TransactionEffect, TransactionId};
@@ -653,7 +653,7 @@ impl Control {
                 | Command::ReleaseRole { role, .. }
                 | Command::Placement(
                     PlacementCommand::ExpireRole { role, .. }
-                    | PlacementCommand::DeleteRole { role, .. },
+                    | PlacementCommand::DeleteRole { role },
                 ),
             ) => {
                 let (role, state) = (role.clone(), state.role_or_absent(role));

@@ -147,7 +147,7 @@ pub struct Expired {
     pub epoch: Epoch,
     /// The length of its lease.
     pub lease: Duration,
-    /// The release deletes the role.
+    /// The role is being deleted: its next release completes that.
     pub is_deleted: bool,
 }
 

@@ -14,8 +14,8 @@ use super::command::is_register;
 use super::machines::MACHINES_MAX;
 use super::sessions::{Bucket, Buckets};
 use super::state::{
-    CLIENTS_MAX, DedupEntry, Deleted, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, RoleState,
-    State,
+    CLIENTS_MAX, DedupEntry, REGISTERS_MAX, REMOVED_MAX, ROLES_MAX, Register, RoleState, State,
+    Watermarks,
 };
 use super::strategy::Strategy;
 use super::transactions::{COORDINATORS_MAX, Coordinator, Transactions};
@@ -59,7 +59,7 @@ pub enum SnapshotItem {
     /// The id in the first entry of the log.
     BootstrapId(BootstrapId),
     /// The watermarks of deleted roles and registers, if there were any.
-    Deleted(Deleted),
+    Deleted(Watermarks),
 }
 
 impl State {
@@ -84,7 +84,7 @@ impl State {
         } = self;
         let level = (*level > Level::FIRST).then_some(SnapshotItem::Level(*level));
         let generation = Some(*generation).filter(|it| *it > Generation::default());
-        let deleted = Some(*deleted).filter(|it| *it != Deleted::default());
+        let deleted = Some(*deleted).filter(|it| *it != Watermarks::default());
         let clients = clients.iter();
         let clients = clients.map(|(client, last)| SnapshotItem::Client(client, last.clone()));
         let placement = Some(placement).filter(|it| ***it != PlacementState::default());
@@ -131,8 +131,9 @@ impl State {
                 fits && append(&mut self.registers, key, register, REGISTERS_MAX)
             }
             SnapshotItem::Deleted(deleted) => {
-                let is_first = core::mem::replace(&mut self.deleted, deleted) == Deleted::default();
-                is_first && deleted != Deleted::default() && deleted.epoch <= last_epoch
+                let is_first =
+                    core::mem::replace(&mut self.deleted, deleted) == Watermarks::default();
+                is_first && deleted != Watermarks::default() && deleted.epoch <= last_epoch
             }
             SnapshotItem::Client(client, last) => {
                 let is_next = self.clients.last_key() < Some(client);

@@ -64,7 +64,7 @@ pub struct RoleState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Register {
-    /// Grows by one with each write. It begins at 1, or above those of all deleted registers.
+    /// Grows by one with each write. It begins at 1, or above every deleted register's version.
     pub version: u64,
     /// The epoch it was last written under.
     pub epoch: Epoch,
@@ -74,7 +74,7 @@ pub struct Register {
 
 /// What the state remembers of deleted roles and registers (I5).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Deleted {
+pub struct Watermarks {
     /// The epoch of the last deletion of a role.
     pub(super) epoch: Epoch,
     /// The highest version of a deleted register.
@@ -119,7 +119,7 @@ pub struct State {
     pub(super) applied: LogIndex,
     pub(super) roles: BTreeMap<RoleName, RoleState>,
     pub(super) registers: BTreeMap<String, Register>,
-    pub(super) deleted: Deleted,
+    pub(super) deleted: Watermarks,
     pub(super) clients: IdMap<ClientId, DedupEntry>,
     /// The removed nodes, and the entries that removed them.
     pub(super) removed: BTreeMap<NodeId, LogIndex>,
@@ -420,7 +420,7 @@ impl State {
         if known.is_none() && holder.is_none() {
             return Err(Refused::UnknownRole);
         }
-        let current = known.unwrap_or_else(|| self.absent_role());
+        let current = self.role_or_absent(role);
         if current.epoch != expected && !mutant!(GrantWithoutCompareAndSet) {
             return Err(stale(current));
         }
@@ -449,12 +449,13 @@ impl State {
         Ok(Effect::Released { epoch })
     }
 
-    /// Either way the role gets a new epoch, so a grant that is under way fails.
+    /// Deletes a role, or revokes it if a node may still act on it. Both change its epoch, so a
+    /// grant that is under way fails.
     fn delete_role(&mut self, role: &RoleName, epoch: Epoch) -> Outcome {
         self.placement.roles.retain(|spec| spec.name != *role);
         let current = self.role_or_absent(role);
         let earlier = self.placement.expired.get(role).copied();
-        if earlier.is_some_and(|last| last.is_deleted) {
+        if self.placement.is_being_deleted(role) {
             // With a new epoch, the leader would begin its wait again.
             return Ok(Effect::Released {
                 epoch: current.epoch,

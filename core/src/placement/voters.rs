@@ -261,7 +261,7 @@ impl VoterManagement {
         self.rebalance_zones
             && growth.add.len() == 2
             && voters.len() >= 3
-            && essential_zone(&(voters | &growth.add), cluster).is_some()
+            && zone_needed_for_quorum(&(voters | &growth.add), cluster).is_some()
             && span_three_zones(membership.members().filter(counts))
     }
 
@@ -363,7 +363,7 @@ fn span_three_zones(members: impl Iterator<Item = Member>) -> bool {
 }
 
 /// A zone without which these voters have no majority. `None` if the zone of any is unknown.
-fn essential_zone(voters: &BTreeSet<NodeId>, cluster: &Cluster<'_>) -> Option<Zone> {
+fn zone_needed_for_quorum(voters: &BTreeSet<NodeId>, cluster: &Cluster<'_>) -> Option<Zone> {
     let zone_of = |node: &NodeId| Some(cluster.membership.member(*node).filter(is_placed)?.zone);
     let zones: Vec<Option<Zone>> = voters.iter().map(zone_of).collect::<Option<_>>()?;
     let outside = |zone: &Option<Zone>| zones.iter().filter(|it| *it != zone).count();
@@ -377,7 +377,7 @@ fn essential_zone(voters: &BTreeSet<NodeId>, cluster: &Cluster<'_>) -> Option<Zo
 pub(crate) fn crowded_zone(cluster: &Cluster<'_>) -> Option<Zone> {
     let voters = cluster.voters.now();
     let are_live = voters.iter().all(|it| cluster.live_member(*it).is_some());
-    let zone = essential_zone(voters, cluster).filter(|_| voters.len() >= 3 && are_live)?;
+    let zone = zone_needed_for_quorum(voters, cluster).filter(|_| voters.len() >= 3 && are_live)?;
     span_three_zones(cluster.live()).then_some(zone)
 }
 

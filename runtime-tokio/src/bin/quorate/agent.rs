@@ -488,7 +488,7 @@ async fn create_again(manager: &ClusterNetworkManager, name: &str) -> Error {
             if let Err(error) = create(manager, name).await {
                 return error;
             }
-            // It may only lack a candidate, and each attempt is an entry of the log.
+            // The role may exist and lack a candidate, and each attempt adds an entry to the log.
             sleep(AGAIN * 10).await;
         }
     }
