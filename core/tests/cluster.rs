@@ -440,7 +440,7 @@ fn place(cluster: &mut Cluster, command: PlacementCommand) -> Effect {
 fn role_state(cluster: &Cluster, role: &RoleName) -> control::RoleState {
     let leader = cluster.node(cluster.leader().expect("there is a leader"));
     let state = leader.view().control().state();
-    state.role(role).unwrap_or(state.absent_role())
+    state.role_or_absent(role)
 }
 
 fn delete_role(cluster: &mut Cluster, role: &RoleName) -> Effect {

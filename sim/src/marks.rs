@@ -116,6 +116,8 @@ marks! {
     StaleEpochRefused => "stale-epoch-refused",
     /// A role moved off a holder that was gone.
     RoleMoved => "role-moved",
+    /// The deletion of a role waited for the lease of its last holder.
+    DeletionWaited => "deletion-waited",
     /// A rolling restart gave a node its turn.
     RestartTurn => "restart-turn",
     /// The feature level was raised manually.

@@ -48,6 +48,7 @@ enum Feature {
     EntryAndExit,
     Maintenance,
     Load,
+    Deletions,
 }
 
 impl Feature {
@@ -143,6 +144,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
         add_zones(&mut plan, 500);
         narrow_appends(&mut plan, &mut random);
         add_maintenance(&mut plan, 600);
+        add_deletions(&mut plan, 400);
         keep_busy(&mut plan, 100);
     }
     vary_entry_and_exit(plan)
@@ -239,6 +241,7 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     add_zones(&mut plan, 300);
     narrow_appends(&mut plan, random);
     add_maintenance(&mut plan, 300);
+    add_deletions(&mut plan, 200);
     keep_busy(&mut plan, 50);
     plan
 }
@@ -337,6 +340,29 @@ fn add_maintenance(plan: &mut Plan, permille: u16) {
     if random.chance(400) {
         let restart = Fault::Ask(Who::LEADER, NodeCommand::RollingRestart(None));
         plan.schedule(random.within(1_000..=last), restart);
+    }
+    plan.faults.sort_by_key(|scheduled| scheduled.at);
+}
+
+/// Sometimes deletes roles and registers during the faults, and uses their names again.
+fn add_deletions(plan: &mut Plan, permille: u16) {
+    let (random, nodes) = (&mut Feature::Deletions.random(plan), initial_nodes(plan));
+    if !(1..=7).contains(&nodes.len()) || !random.chance(permille) {
+        return;
+    }
+    let last = plan.faults.last().map_or(0, |it| it.at.ms()).max(3_000);
+    for _ in 0..random.within(2..=16) {
+        let (who, at) = (Who::Node(pick(&nodes, random)), random.within(1_000..=last));
+        let role = pick(&["shard", "archive", EXCLUSIVE, EXCLUSIVE], random).to_string();
+        let key = format!("asked-{}", random.below(2));
+        let version = random.chance(300).then(|| random.below(4));
+        let command = match random.below(6) {
+            0 | 1 => NodeCommand::DeleteRole(role),
+            2 => NodeCommand::CreateRole(role),
+            3 => NodeCommand::Delete(key, version),
+            _ => NodeCommand::Write(key, at.to_string(), version),
+        };
+        plan.schedule(at, Fault::Ask(who, command));
     }
     plan.faults.sort_by_key(|scheduled| scheduled.at);
 }

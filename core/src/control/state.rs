@@ -212,7 +212,8 @@ impl State {
     }
 
     /// A role, or [`absent_role`](Self::absent_role).
-    pub(crate) fn role_or_absent(&self, role: &RoleName) -> RoleState {
+    #[must_use]
+    pub fn role_or_absent(&self, role: &RoleName) -> RoleState {
         self.role(role).unwrap_or_else(|| self.absent_role())
     }
 

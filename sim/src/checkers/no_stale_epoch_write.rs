@@ -4,7 +4,7 @@
 //! A naive reference model applies the log independently, without size limits or eviction. Every
 //! node that has applied the same prefix must have the same state as the model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::control::{Command, Envelope, Guard, MachineCommand, PlacementCommand, State};
 use quorate_core::id::{ClientId, Epoch, LogIndex, NodeId, Peer, RequestId, RoleName};
@@ -16,8 +16,12 @@ use super::Verdict;
 pub struct Checker {
     applied: LogIndex,
     roles: BTreeMap<RoleName, (Epoch, Option<Peer>)>,
-    /// The epoch that each `ExpireRole` began, and the one that it ended.
+    /// The epoch that each revocation began, and that of the last holder.
     expired: BTreeMap<Epoch, Epoch>,
+    /// The roles that their next release deletes.
+    deleting: BTreeSet<RoleName>,
+    /// The epoch of the last deletion of a role, which every absent role has.
+    deleted_epoch: Epoch,
     /// Version and epoch of the last accepted write.
     registers: BTreeMap<String, (u64, Epoch)>,
     /// The highest version of a deleted register.
@@ -50,7 +54,21 @@ impl Checker {
                 expected,
             } => self.hand_over(index, role, *expected, Some(*holder)),
             Command::ReleaseRole { role, expected } => {
-                self.hand_over(index, role, self.released_by(role, *expected), None)
+                let is_deleted = self.is_being_deleted(role);
+                let is_accepted =
+                    self.hand_over(index, role, self.released_by(role, *expected), None);
+                if is_accepted && is_deleted {
+                    self.delete(index, role);
+                }
+                is_accepted
+            }
+            Command::Placement(PlacementCommand::CreateRole(spec)) => {
+                self.deleting.remove(&spec.name);
+                true
+            }
+            Command::Placement(PlacementCommand::DeleteRole { role }) => {
+                self.delete(index, role);
+                true
             }
             Command::Placement(PlacementCommand::ExpireRole { role, expected }) => {
                 self.expired.insert(Epoch(index.0), *expected);
@@ -149,12 +167,35 @@ impl Checker {
         to: Option<Peer>,
     ) -> bool {
         let (current, _) = self.role(role);
-        let is_known = current != Epoch(0);
-        let is_accepted = current == expected && (to.is_some() || is_known);
+        let is_accepted = current == expected && (to.is_some() || self.roles.contains_key(role));
         if is_accepted {
             self.roles.insert(role.clone(), (Epoch(index.0), to));
+            self.deleting.remove(role);
         }
         is_accepted
+    }
+
+    /// Deletes a role, or only revokes it if a node may still act on it.
+    fn delete(&mut self, index: LogIndex, role: &RoleName) {
+        let (epoch, (current, holder)) = (Epoch(index.0), self.role(role));
+        let last_held = holder.map(|_| current);
+        match last_held.or(self.expired.get(&current).copied()) {
+            None => {
+                self.roles.remove(role);
+                self.deleted_epoch = epoch;
+            }
+            Some(last_held) if self.deleting.insert(role.clone()) => {
+                self.expired.insert(epoch, last_held);
+                self.roles.insert(role.clone(), (epoch, None));
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Whether the next release of a role deletes it.
+    #[must_use]
+    pub fn is_being_deleted(&self, role: &RoleName) -> bool {
+        self.deleting.contains(role)
     }
 
     /// The epoch that a release of `named` ends. An expired role also accepts the epoch of its last
@@ -171,7 +212,10 @@ impl Checker {
     /// The epoch and the holder of a role.
     #[must_use]
     pub fn role(&self, role: &RoleName) -> (Epoch, Option<Peer>) {
-        self.roles.get(role).copied().unwrap_or_default()
+        self.roles
+            .get(role)
+            .copied()
+            .unwrap_or((self.deleted_epoch, None))
     }
 
     /// Compares a node's state with the model, if both have applied the same entries.

@@ -1,6 +1,6 @@
 //! Liveness of placement. Once all faults have ended and the nodes agree on who is alive, pauses,
-//! rebuilds and rolling restarts end, and leadership, votes, roles and sessions get to nodes that
-//! can serve them.
+//! rebuilds, deletions of roles and rolling restarts end, and leadership, votes, roles and sessions
+//! get to nodes that can serve them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_core::control::sessions::BUCKETS;
 use quorate_core::control::{Placement, State};
 use quorate_core::id::{LogIndex, Peer, RoleName};
-use quorate_core::membership;
+use quorate_core::membership::{self, Member};
 use quorate_core::node::View;
 use quorate_core::placement::{CANDIDATE_PREFIX, Candidate};
 
@@ -74,7 +74,13 @@ pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
         return work("it is draining".to_string(), Duration::ZERO);
     }
     let lease = placement.leases.values().max().copied().unwrap_or_default();
-    for spec in &leader.config().roles {
+    if let Some((role, last)) = placement.expired.iter().find(|(_, it)| it.is_deleted) {
+        return work(
+            format!("{role} is not deleted"),
+            last.lease + last.lease / 10,
+        );
+    }
+    for spec in leader.config().roles.iter().chain(&placement.roles) {
         let holder = state.role(&spec.name).and_then(|role| role.holder);
         let is_misplaced = match spec.placement {
             Placement::Leader => is_able(me) && holder != Some(me),
@@ -111,12 +117,10 @@ pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
 /// with any two `able` learners added.
 fn any_growth_crowds_a_zone(leader: &View<'_>, able: &[&View<'_>]) -> bool {
     let votes = |node| leader.raft().voters().contains(node);
-    let members = || {
-        leader
-            .membership()
-            .members()
-            .filter(|it| it.state != membership::State::Left)
-    };
+    let membership = leader.membership();
+    let counts =
+        |it: &Member| it.state != membership::State::Left && !membership.is_hearsay(it.node);
+    let members = || membership.members().filter(counts);
     let voters = Vec::from_iter(members().filter(|it| votes(it.node)).map(|it| it.zone));
     let learners = Vec::from_iter(able.iter().filter(|it| !votes(it.me().node)));
     let is_crowded = |pair: [usize; 2]| {

@@ -133,6 +133,10 @@ pub enum NodeCommand {
     Grant(String, u64, Option<u64>),
     /// Release a role, with the same epoch condition as `Grant`.
     Release(String, Option<u64>),
+    /// Keep a role placed on a voter from now on. A configured role keeps its spec.
+    CreateRole(String),
+    /// Delete a role. The leader grants a configured one again.
+    DeleteRole(String),
     /// Read a register.
     Read(String),
     /// Write a register under the role `primary`: the key, the value, and the version that it

@@ -12,8 +12,8 @@ use crate::plan::NodeCommand;
 /// The commands that `ask` can give a node.
 const COMMANDS: &str = "\
     leave add-voter remove-voter remove-node admit-node transfer raise-level members status role \
-    grant release read write delete rolling-restart pause-placement resume-placement drain \
-    end-drain barrier set-state delete-state read-state";
+    grant release create-role delete-role read write delete rolling-restart pause-placement \
+    resume-placement drain end-drain barrier set-state delete-state read-state";
 
 impl Draft {
     /// Parses the command that follows `ask NODE`.
@@ -40,6 +40,8 @@ impl Draft {
                 NodeCommand::Grant(role, self.numbered(clause)?, clause.after("under", epoch)?)
             }
             "release" => NodeCommand::Release(role(clause)?, clause.after("under", epoch)?),
+            "create-role" => NodeCommand::CreateRole(role(clause)?),
+            "delete-role" => NodeCommand::DeleteRole(role(clause)?),
             "read" => NodeCommand::Read(key(clause)?),
             "write" => {
                 NodeCommand::Write(key(clause)?, value(clause)?, clause.after("if", version)?)
@@ -101,6 +103,8 @@ impl fmt::Display for NodeCommand {
                 write!(f, "grant \"{role}\" to n{to}{}", under(epoch))
             }
             NodeCommand::Release(role, epoch) => write!(f, "release \"{role}\"{}", under(epoch)),
+            NodeCommand::CreateRole(role) => write!(f, "create-role \"{role}\""),
+            NodeCommand::DeleteRole(role) => write!(f, "delete-role \"{role}\""),
             NodeCommand::Read(key) => write!(f, "read \"{key}\""),
             NodeCommand::Write(key, value, version) => {
                 write!(f, "write \"{key}\" \"{value}\"{}", if_version(version))

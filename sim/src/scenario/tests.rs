@@ -154,6 +154,14 @@ fn action_synonyms_parse_to_the_canonical_fault() {
         ),
         ("at 5s ask n2 read key", "ask n2 read \"key\""),
         (
+            "at 5s ask n2 create-role shard",
+            "ask n2 create-role \"shard\"",
+        ),
+        (
+            "at 5s ask n2 delete-role shard",
+            "ask n2 delete-role \"shard\"",
+        ),
+        (
             "at 5s ask n2 delete k if version 1",
             "ask n2 delete \"k\" if version 1",
         ),

@@ -220,8 +220,11 @@ impl Simulation {
         live
     }
 
+    /// The epoch of the role `primary` as a node knows it, or 0.
     pub(super) fn epoch_seen_by(&self, host: usize) -> Epoch {
-        self.epoch_known_to(host, &self.primary)
+        let view = self.hosts[host].view();
+        let known = view.and_then(|it| it.control().state().role(&self.primary));
+        known.map_or(Epoch(0), |role| role.epoch)
     }
 
     pub(super) fn command(&mut self, host: usize, ticket: Ticket, command: Command) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::control::Command::{AdmitNode, RaiseLevel, RemoveNode};
-use quorate_core::control::{self, PlacementCommand, RestartSchedule};
+use quorate_core::control::{self, Placement, PlacementCommand, RestartSchedule, RoleSpec};
 use quorate_core::id::{Epoch, LogIndex, NodeId, Peer, RoleName, Ticket};
 use quorate_core::level::Level;
 use quorate_core::node::{Answer, Command, Refusal};
@@ -121,7 +121,7 @@ impl Simulation {
             return None;
         };
         let (role, state) = (self.role_of(role), view.control().state());
-        let known = state.role(&role).unwrap_or_default();
+        let known = state.role_or_absent(&role);
         let may_work = known.holder.is_some_and(|holder| holder != view.me())
             || state.placement().expired.contains_key(&role)
             || named.is_some_and(|named| Epoch(named) > known.epoch);
@@ -182,6 +182,16 @@ impl Simulation {
                     role,
                 })
             }
+            NodeCommand::CreateRole(role) => {
+                let name = self.role_of(role);
+                let mut configured = self.hosts[index].config.roles.iter();
+                let spec = configured.find(|it| it.name == name).cloned();
+                let spec = spec.unwrap_or(RoleSpec::new(name, Placement::Voter));
+                place(PlacementCommand::CreateRole(spec))
+            }
+            NodeCommand::DeleteRole(role) => place(PlacementCommand::DeleteRole {
+                role: self.role_of(role),
+            }),
             NodeCommand::Read(key) => Command::Read { key: key.clone() },
             NodeCommand::Write(key, value, version) => {
                 let (role, epoch) = (self.primary.clone(), self.epoch_seen_by(index));
@@ -254,14 +264,9 @@ impl Simulation {
 
     /// The epoch that the plan names, or else the one that the node knows.
     fn expected_epoch(&self, index: usize, role: &RoleName, named: Option<u64>) -> Epoch {
-        named.map_or_else(|| self.epoch_known_to(index, role), Epoch)
-    }
-
-    /// The epoch of a role as the node knows it, or 0.
-    pub(super) fn epoch_known_to(&self, index: usize, role: &RoleName) -> Epoch {
         let view = self.hosts[index].view();
-        let known = view.and_then(|it| it.control().state().role(role));
-        known.map_or(Epoch(0), |role| role.epoch)
+        let known = view.map_or_default(|it| it.control().state().role_or_absent(role));
+        named.map_or(known.epoch, Epoch)
     }
 
     /// Another node with the boot that this node knows of it, or boot 1.

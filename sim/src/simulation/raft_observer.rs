@@ -288,17 +288,24 @@ impl Simulation {
                     self.marks.hit(Mark::RoleMoved);
                 }
             }
-            (epoch, None) if epoch == Epoch(index.0) => self.checkers.roles_stay.released(role),
+            (epoch, None) if epoch == Epoch(index.0) => {
+                self.checkers.roles_stay.released(role);
+                if self.checkers.no_stale_epoch_write.is_being_deleted(role) {
+                    self.marks.hit(Mark::DeletionWaited);
+                }
+            }
             _ => {}
         }
     }
 }
 
-/// The role that a command grants, releases or expires.
+/// The role that a command grants, releases, expires or deletes.
 fn moved_role(command: &Command) -> Option<&RoleName> {
     let (Command::GrantRole { role, .. }
     | Command::ReleaseRole { role, .. }
-    | Command::Placement(PlacementCommand::ExpireRole { role, .. })) = command
+    | Command::Placement(
+        PlacementCommand::ExpireRole { role, .. } | PlacementCommand::DeleteRole { role },
+    )) = command
     else {
         return None;
     };

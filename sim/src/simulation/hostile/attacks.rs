@@ -515,8 +515,11 @@ fn cluster_settings(random: &mut Random, _: &Knowledge) -> Command {
 fn placement(random: &mut Random, it: &Knowledge) -> Command {
     let peer = it.victim();
     let lasts = Duration::from_hours(1);
-    Command::Placement(match random.below(4) {
+    Command::Placement(match random.below(5) {
         0 => PlacementCommand::Pause { lasts },
+        4 => PlacementCommand::DeleteRole {
+            role: it.role.0.clone(),
+        },
         _ if peer.node == it.me.node => PlacementCommand::Resume { pause: it.last },
         1 => PlacementCommand::Drain { peer },
         2 => PlacementCommand::SetLease {
@@ -533,11 +536,20 @@ fn writes(random: &mut Random, it: &Knowledge) -> Command {
         true => "x".repeat(KEY_MAX + random.index(2)),
         false => format!("hostile-{}", random.below(1_000)),
     };
-    Command::Write {
-        role,
-        epoch: Epoch(epoch.saturating_sub(random.below(3))),
-        key,
-        value: bytes(random, VALUE_MAX),
+    let epoch = Epoch(epoch.saturating_sub(random.below(3)));
+    match random.chance(200) {
+        true => Command::Delete {
+            role,
+            epoch,
+            key,
+            expected: None,
+        },
+        false => Command::Write {
+            role,
+            epoch,
+            key,
+            value: bytes(random, VALUE_MAX),
+        },
     }
 }
 
