@@ -76,6 +76,8 @@ pub struct Routes<H> {
     /// The lowest latency of any node, as 256 times its logarithm. The loads share it.
     fastest: Arc<AtomicI32>,
     began: Time,
+    /// When the table last had at most one node, unless it has had three since.
+    alone_at: Option<Time>,
     /// One for each target of the snapshot, at the same index.
     pub(super) nodes: Vec<Node<H>>,
     pub(super) any: Group,
@@ -191,6 +193,7 @@ impl<H> Routes<H> {
             has_fast_path: false,
             fastest: Arc::default(),
             began: now,
+            alone_at: None,
             nodes: Vec::new(),
             any: Group::default(),
             databases: Group::default(),
@@ -215,9 +218,15 @@ impl<H> Routes<H> {
         let latencies = self.nodes.iter().map(|it| it.entry.load().latency());
         let fastest = latencies.filter(|latency| *latency > 0).min();
         self.fastest.store(fastest.unwrap_or(0), Relaxed);
-        // A router that has just begun cannot tell which nodes are new: none gets a slow start.
-        let can_tell = now.since(self.began) > SLOW_START;
-        let warm_at = match can_tell {
+        // A router that has just begun cannot tell which nodes are new: none gets a slow start. If
+        // it was alone and meets several nodes, then its own node is the new one.
+        let alone_at = (self.nodes.len() <= 1).then_some(now).or(self.alone_at);
+        let was_alone = alone_at.is_some_and(|at| now.since(at) <= SLOW_START);
+        let began = match was_alone && snapshot.targets().len() > 2 {
+            true => now,
+            false => self.began,
+        };
+        let warm_at = match now.since(began) > SLOW_START {
             true => now + SLOW_START,
             false => Time::ZERO,
         };
@@ -233,7 +242,7 @@ impl<H> Routes<H> {
         let nodes = snapshot.targets().iter().map(|target| {
             while known.next_if(|(peer, _)| *peer < target.peer).is_some() {}
             let (entry, warm_at) = match known.next_if(|(peer, _)| *peer == target.peer) {
-                Some((_, before)) => (Arc::clone(&before.entry), before.warm_at),
+                Some((_, before)) => (Arc::clone(&before.entry), before.warm_at.min(warm_at)),
                 None => (Arc::new(Entry::new(host(target), &self.fastest)), warm_at),
             };
             let (distance, is_suspected) = (self.distance(target), target.suspected);
@@ -262,8 +271,9 @@ impl<H> Routes<H> {
                 true => Arc::clone(&self.tables),
                 false => Arc::new(self.tables.next(&self.snapshot, &snapshot)),
             },
+            alone_at: alone_at.filter(|_| snapshot.targets().len() <= 2),
             snapshot,
-            ..Routes::new(self.viewpoint.clone(), self.began)
+            ..Routes::new(self.viewpoint.clone(), began)
         };
         if strategy == Strategy::LocalityAware {
             let targets = routes.snapshot.targets().iter();
@@ -632,17 +642,13 @@ impl<H> Routes<H> {
             Some(replica) if !is_failing(&replica) => Some(replica),
             Some(_) | None => self.choose(all, others, &context)?,
         };
-        let mut drawn = drawn.ok_or_else(|| self.why_none(reads))?;
-        let verdict = |index: &usize| self.verdict(*index, &context);
-        if verdict(&drawn[0]) == Verdict::Ejected {
-            let indices = || all.iter().flat_map(|it| it.rotation(context.turn));
-            let able = || indices().filter(|it| self.has_all(*it, others));
-            if let Some(better) = able().find(|it| verdict(it) < Verdict::Ejected) {
-                drawn = [better; 2];
-            } else if able().any(|it| verdict(&it) == Verdict::Busy) {
-                // A failing node is no relief: the caller would only wait for its timeout.
-                return Err(OVERLOADED);
-            }
+        let drawn = drawn.ok_or_else(|| self.why_none(reads))?;
+        let verdict = |index| self.verdict(index, &context);
+        let is_busy = |index| self.has_all(index, others) && verdict(index) == Verdict::Busy;
+        // A failing node is no relief for busy ones: the caller would only wait for its timeout.
+        if verdict(drawn[0]) == Verdict::Ejected && all.iter().any(|it| it.rotation(0).any(is_busy))
+        {
+            return Err(OVERLOADED);
         }
         Ok(self.picked(drawn, None, context))
     }
@@ -773,31 +779,13 @@ impl<H> Routes<H> {
                 return Ok(Some([index; 2]));
             }
         }
-        match fallback {
-            // All soft filters are dropped, except the one for busy nodes.
-            Some((verdict, drawn)) if verdict != Verdict::Busy => Ok(Some(drawn)),
-            _ => self.scan(group, others, context),
-        }
-    }
-
-    /// The draws found only busy nodes, or none with all tables. A scan rules out bad luck.
-    fn scan(
-        &self,
-        group: &Group,
-        others: &[String],
-        context: &PickContext,
-    ) -> Result<Option<Drawn>, NoTarget> {
+        // No node is fit. All soft filters are dropped, except the one for busy nodes.
         let indices = group.iter().flat_map(|it| it.rotation(context.turn));
-        let mut is_any_busy = false;
-        for index in indices.filter(|index| self.has_all(*index, others)) {
-            if self.verdict(index, context) != Verdict::Busy {
-                return Ok(Some([index; 2]));
-            }
-            is_any_busy = true;
-        }
-        match is_any_busy {
-            true => Err(OVERLOADED),
-            false => Ok(None),
+        let able = indices.filter(|it| self.has_all(*it, others));
+        let scanned = able.map(|it| (self.verdict(it, context), [it; 2]));
+        match fallback.into_iter().chain(scanned).min_by_key(|it| it.0) {
+            Some((Verdict::Busy, _)) => Err(OVERLOADED),
+            best => Ok(best.map(|(_, drawn)| drawn)),
         }
     }
 

@@ -513,6 +513,45 @@ fn node_that_joins_late_gets_its_share_within_30_seconds() {
 }
 
 #[test]
+fn router_that_was_alone_gives_the_others_no_slow_start() {
+    let mut table = Table::of(1);
+    table.now = table.now + Duration::from_secs(60);
+    table.learn([alive(peer(2), None)]);
+    assert!(table.shares(&ANY(), 1000, 2)[1] < 200, "it may be new");
+    for node in 3..=5 {
+        table.learn([alive(peer(node), None)]);
+    }
+    assert_eq!(table.shares(&ANY(), 1000, 5), [200; 5]);
+}
+
+#[test]
+fn both_other_nodes_get_a_slow_start_in_a_quick_rolling_restart() {
+    let mut table = Table::of(3);
+    table.now = table.now + Duration::from_secs(60);
+    for node in [2, 3] {
+        table.learn([gone(peer(node))]);
+        table.learn([alive(
+            Peer {
+                boot: 2,
+                ..peer(node)
+            },
+            None,
+        )]);
+    }
+    assert!(table.shares(&ANY(), 1000, 3)[0] > 800);
+}
+
+#[test]
+fn small_node_in_its_slow_start_is_preferred_to_a_large_suspected_one() {
+    let mut table = Table::of(1);
+    table.learn([offered(1, [Change::Capacity(1000)])]);
+    table.use_strategy(Strategy::LeastConnections);
+    table.now = table.now + Duration::from_secs(60);
+    table.learn([alive(peer(2), None), suspicion(peer(1), true)]);
+    assert_eq!(table.shares(&ANY(), 1000, 2), [0, 1000]);
+}
+
+#[test]
 fn restarted_node_begins_with_nothing_in_flight() {
     let mut table = Table::of(2);
     let held = [table.begin_at(2), table.begin_at(2)];

@@ -283,7 +283,11 @@ impl Gossip {
             Input::Member(MemberEvent::Died { peer, .. } | MemberEvent::Left { peer }) => {
                 self.on_gone(now, peer)
             }
-            Input::Connected(node) => self.verify(node),
+            Input::Connected(node) => {
+                if let Some(member) = members.member(node).filter(|it| it.state.is_live()) {
+                    self.fetch(member.peer());
+                }
+            }
             Input::Received { from, message } if self.is_started => {
                 self.stats.gossip_messages_received += 1;
                 match message {
@@ -445,7 +449,7 @@ impl Gossip {
         }
         self.expedite_digest(now);
         if members.is_connected(peer.node) {
-            self.verify(peer.node);
+            self.fetch(peer);
         }
     }
 
@@ -458,14 +462,17 @@ impl Gossip {
         }
     }
 
-    /// Asks a node for all of its state: the copy received from other nodes may be forged. First
-    /// names the copy's version, so that the node refutes one that it has not reached.
-    fn verify(&mut self, node: NodeId) {
-        let held = self.states.get(&node).filter(|_| self.is_started);
-        if let Some((owner, version)) = held.map(|it| (it.owner, it.version)) {
-            self.send_versions(node, [(owner, version)].into());
-            self.send_versions(node, [(owner, 0)].into());
+    /// Asks a node for all of its state: this node may route by it at once, and a copy received
+    /// from other nodes may be forged. First names the copy's version, so that the node refutes one
+    /// that it has not reached.
+    fn fetch(&mut self, owner: Peer) {
+        if !self.is_started {
+            return;
         }
+        if let Some(held) = self.states.get(&owner.node) {
+            self.send_versions(owner.node, [(owner, held.version)].into());
+        }
+        self.send_versions(owner.node, [(owner, 0)].into());
     }
 
     fn on_gone(&mut self, now: Time, peer: Peer) {

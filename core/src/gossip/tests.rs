@@ -317,6 +317,20 @@ fn a_joining_node_catches_up_within_a_period() {
 }
 
 #[test]
+fn joining_node_has_the_state_of_a_peer_one_round_trip_after_they_connect() {
+    let mut cluster = Cluster::of(2);
+    cluster.set(1, "tables", "orders").unwrap();
+    cluster.run(Duration::from_secs(60));
+    cluster.join(peer(3, 1));
+    cluster.input(NodeId(3), Input::Connected(NodeId(1)));
+    cluster.settle();
+    assert_eq!(
+        cluster.gossip(3).value(peer(1, 1), "tables"),
+        Some(&value("orders"))
+    );
+}
+
+#[test]
 fn two_halves_agree_within_a_few_rounds_after_a_partition() {
     let mut cluster = Cluster::of(10);
     (1..=10).for_each(|node| drop(cluster.set(node, "k", "old")));

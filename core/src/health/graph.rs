@@ -103,8 +103,7 @@ fn components(
         while let Some(node) = frontier.pop() {
             group.push(node);
             // Every node with an edge to `node` joins its group; the others stay.
-            frontier.extend(left.iter().filter(|other| !is_apart(node, **other)));
-            left.retain(|other| is_apart(node, *other));
+            frontier.extend(left.extract_if(.., |other| !is_apart(node, *other)));
         }
         group.sort_unstable();
         groups.push(group);

@@ -493,7 +493,8 @@ impl Health {
         self.links.add(node);
         self.keep_cuts_of(cx, node);
         // A boot that was wrongly declared dead does not publish its list again, so that is kept.
-        if self.boots.insert(node, boot) != Some(boot) {
+        let is_new_boot = self.boots.insert(node, boot) != Some(boot);
+        if is_new_boot {
             self.lists.remove(&node);
             _ = self.links.publish(node, &[]);
             self.monitor.on_new_boot(node);
@@ -503,10 +504,13 @@ impl Health {
             self.on_links(cx, peer, published(LINKS_KEY));
         }
         self.lost.stop(&node);
-        self.unconfirmed_dead.remove(&node);
+        let was_listed = self.unconfirmed_dead.remove(&node);
         // The connection may be older than the membership.
         if cx.cluster.is_direct(node) {
             self.on_reachable(cx, node);
+        } else if was_listed && !is_new_boot {
+            // Another member has reported it alive, which does not make it reachable.
+            self.unreachable.insert(node);
         }
         self.is_mesh = cx.cluster.membership.live_others() <= self.mesh_max;
         if self.is_mesh && !cx.cluster.is_direct(node) && self.await_connection(cx.now, node) {
