@@ -795,6 +795,121 @@ fn restart_exceeds_the_boot_number_that_a_copy_of_the_node_has_used() {
     }
 }
 
+/// A connection of n3, or of a copy of its key, that n2 forwards.
+fn relayed_by_n2(cluster: &Cluster, link: u64, process: u64) -> Arrival {
+    let relay = Relay {
+        node: NodeId(2),
+        is_detour: false,
+    };
+    Arrival {
+        link: LinkId(link),
+        peer: cluster.node(3).view().me(),
+        process,
+        address: address(3),
+        dialed: true,
+        relay: Some(relay),
+    }
+}
+
+#[test]
+fn relay_with_a_copy_of_a_key_does_not_displace_a_direct_connection() {
+    let cluster = formed_cluster(3, 0);
+    let (mut node, now) = (cluster.node(1).clone(), Time::from_millis(cluster.now));
+    let direct = node.view().link(NodeId(3));
+    let copy = relayed_by_n2(&cluster, 900_000, u64::MAX);
+    node.step(now, Event::LinkUp(copy), &mut Vec::new());
+    assert_eq!(node.view().link(NodeId(3)), direct);
+}
+
+#[test]
+fn copy_of_a_key_does_not_displace_a_node_that_is_reached_through_a_relay() {
+    let cluster = formed_cluster(3, 0);
+    let (mut node, now) = (cluster.node(1).clone(), Time::from_millis(cluster.now));
+    let link = node.view().link(NodeId(3)).expect("connected");
+    let mut step = |event| {
+        node.step(now, event, &mut Vec::new());
+        node.view().link(NodeId(3))
+    };
+    let real = relayed_by_n2(&cluster, 900_000, 77);
+    step(Event::LinkDown { link });
+    step(Event::LinkUp(real));
+    let mut connect_copy = |link| {
+        step(Event::LinkUp(Arrival {
+            address: address(13),
+            dialed: false,
+            relay: None,
+            ..relayed_by_n2(&cluster, link, u64::MAX)
+        }));
+        let (address, is_refused) = (address(3), false);
+        let in_use = step(Event::DialFailed {
+            address,
+            is_refused,
+        });
+        step(Event::LinkDown { link: real.link });
+        in_use
+    };
+    assert_eq!(connect_copy(900_001), Some(real.link));
+    let after_its_end = connect_copy(900_002);
+    assert_eq!(after_its_end, Some(LinkId(900_002)), "it may have moved");
+}
+
+#[test]
+fn relayed_dial_does_not_show_who_listens_at_an_address() {
+    let cluster = formed_cluster(3, 0);
+    let (address, now) = (address(8), Time::from_millis(cluster.now));
+    let finds_n3_there = |relay| {
+        let (mut n1, mut actions) = (cluster.node(1).clone(), Vec::new());
+        let link = n1.view().link(NodeId(3)).expect("connected");
+        let (ticket, node) = (Ticket(900_000), NodeId(8));
+        let command = Command::AddNode { node, address };
+        let mut arrival = relayed_by_n2(&cluster, 900_000, 77);
+        (arrival.address, arrival.relay) = (address, relay);
+        for event in [
+            Event::LinkDown { link },
+            Event::Command { ticket, command },
+            Event::LinkUp(arrival),
+        ] {
+            n1.step(now, event, &mut actions);
+        }
+        actions.iter().any(|it| {
+            matches!(
+                it,
+                Action::Reply {
+                    answer: Err(Refusal::OtherNode { .. }),
+                    ..
+                }
+            )
+        })
+    };
+    let relay = relayed_by_n2(&cluster, 0, 0).relay;
+    assert_eq!([None, relay].map(finds_n3_there), [true, false]);
+}
+
+#[test]
+fn node_asks_no_relay_for_a_member_that_has_rejected_it() {
+    let cluster = formed_cluster(3, 0);
+    let asks_relay = |is_rejected| {
+        let (mut node, mut actions) = (cluster.node(1).clone(), Vec::new());
+        let link = node.view().link(NodeId(3)).expect("connected");
+        let reason = Reason::Removed {
+            at: LogIndex(1_000),
+        };
+        let rejected = membership::Message::JoinRejected(membership::JoinRejected { reason });
+        let message = Message::Membership(rejected);
+        let mut step =
+            |millis, event| node.step(Time::from_millis(cluster.now + millis), event, &mut actions);
+        if is_rejected {
+            step(0, Event::Received { link, message });
+        }
+        step(0, Event::LinkDown { link });
+        step(300, Event::Tick);
+        actions
+            .iter()
+            .any(|it| matches!(it, Action::DialThrough { .. }))
+    };
+    assert_eq!([false, true].map(asks_relay), [true, false]);
+}
+
 /// n3 restarts unnoticed and dials n1 through a relay. n1 holds that connection and dials n3, which
 /// also dials twice. n3 keeps the connection that n1 has dialled, so n1 must not close it.
 #[test]

@@ -458,6 +458,7 @@ impl Node {
             Output::DialThrough { relay, node } => {
                 // The other end may have connected meanwhile.
                 if (relay.is_detour || self.links.active(node).is_none())
+                    && !self.links.has_just_rejected(self.now, node)
                     && let Some(relay_address) = self.membership.live_address(relay.node)
                     && let Some(address) = self.membership.live_address(node)
                 {

@@ -7,7 +7,8 @@
 //! An example: n3 runs at A and is connected with n1. A second process with the certificate of n3
 //! connects to n1. n1 dials A and reaches the first process, so it rejects the second. Had n3
 //! restarted, the dial would have reached the new process or failed, and n1 would have admitted the
-//! new process.
+//! new process. Only a direct dial counts: a relay could answer in place of A. If n1 reaches n3
+//! only through a relay, it rejects other processes while that connection lasts.
 //!
 //! * I1: each held connection waits for one dial, which ends in `LinkUp` or `DialFailed`. If that
 //!   dial has ended in a connection that is held too, its result counts at once.
@@ -87,7 +88,7 @@ impl Node {
         } else {
             self.accept(arrival);
         }
-        if arrival.dialed {
+        if arrival.is_direct_dial() {
             self.on_dial_ended(arrival.address, Some(arrival));
         }
     }
@@ -99,7 +100,7 @@ impl Node {
         let member = self.membership.member(peer.node)?;
         let is_there = member.address == arrival.address;
         let contests = match self.links.process(peer.node) {
-            Some(process) => process != arrival.process && !(dialed && is_there),
+            Some(process) => process != arrival.process && !(arrival.is_direct_dial() && is_there),
             // An address we dialled may be another name of the one in the list.
             None => !(is_there || dialed && member.peer() == peer),
         };
@@ -154,6 +155,8 @@ impl Node {
                 self.reject_arrival(arrival, Reason::Removed { at });
             } else if found.is_some_and(is_other) {
                 self.reject_arrival(arrival, Reason::NameTaken { by: address });
+            } else if found.is_none() && self.is_relayed_to_another_process(arrival) {
+                self.hang_up(arrival);
             } else {
                 let link = self.accept_held(arrival);
                 for message in held.messages {
@@ -161,6 +164,13 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Whether another process with the same id is connected through a relay. A failed dial does
+    /// not show that it has ended; the end of that connection does.
+    fn is_relayed_to_another_process(&self, arrival: Arrival) -> bool {
+        let node = arrival.peer.node;
+        self.links.relay(node).is_some() && self.links.process(node) != Some(arrival.process)
     }
 
     /// A held connection has ended.
@@ -196,7 +206,8 @@ impl Node {
         {
             self.close_link(old);
         }
-        if arrival.dialed {
+        // The address of a relayed connection is only what the member claims, perhaps a seed's.
+        if arrival.is_direct_dial() {
             self.on_answered_dial(address, peer.node);
             if self.seeds.contains(&address) {
                 let introduced = raft::Input::Introduced { by: peer.node };

@@ -21,7 +21,7 @@
 //!   only the old one.
 //!
 //! A rejection clears the address of the node, or each message to it would dial it again. Only an
-//! explicit `Dial` reaches it then.
+//! explicit `Dial` reaches it then, or a relay after [`REJECTION_PAUSE`].
 //!
 //! Deliberately absent: timers. A dial is repeated when there is something to send and the backoff
 //! has passed; subsystems that need an answer (probes, heartbeats, rejoin) keep sending.
@@ -53,6 +53,8 @@ const OUTBOX_AGE: Duration = Duration::from_secs(1);
 pub(super) const MESH_MAX: usize = 64;
 /// A younger connection may still be replaced by a dial that has crossed it (I1, I4).
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(1);
+/// After a rejection, no relay is asked for that node for this long.
+const REJECTION_PAUSE: Duration = Duration::from_secs(4);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
@@ -128,7 +130,7 @@ pub(super) enum Output {
     Down { peer: Peer, was_direct: bool },
     /// The direct connection to a node is gone, and one through a relay is in use already.
     Relayed { node: NodeId, relay: NodeId },
-    /// A dial of a node without a connection was refused.
+    /// A dial of a node without a connection was refused, so its process has probably ended.
     Refused { node: NodeId },
     /// The messages of the hosts start or stop taking a detour to a node.
     Detour { node: NodeId, relay: Option<NodeId> },
@@ -161,6 +163,11 @@ struct Connections {
     dial_after: Time,
     /// A dial that succeeds before this time follows another that succeeded a moment ago.
     repeated_until: Time,
+    /// Dials that were refused while a relay connected the node, since its last direct connection.
+    /// One can follow its crash. Two show a firewall, so its refusals prove nothing.
+    refused_while_relayed: u8,
+    /// When the pause after its last rejection of this node ends.
+    rejected_until: Time,
 }
 
 impl Route {
@@ -246,7 +253,11 @@ impl Links {
                 }
             }
             Input::Gone { node } => self.on_gone(node, voters),
-            Input::Rejected { by } => self.route(by).address = None,
+            Input::Rejected { by } => {
+                let route = self.route(by);
+                route.address = None;
+                route.connections().rejected_until = now + REJECTION_PAUSE;
+            }
             Input::CloseRelayed { node } => {
                 let relayed = self.arrivals(node).filter(|it| it.relay.is_some());
                 out.extend(relayed.map(|it| hang_up(it.link)));
@@ -274,6 +285,12 @@ impl Links {
     /// The connection in use to a node.
     pub(super) fn active(&self, node: NodeId) -> Option<LinkId> {
         Some(self.connections(node)?.active?.link)
+    }
+
+    /// Whether a node has just rejected this one, and would do so through a relay as well.
+    pub(super) fn has_just_rejected(&self, now: Time, node: NodeId) -> bool {
+        self.connections(node)
+            .is_some_and(|it| now < it.rejected_until)
     }
 
     /// The member that forwards the connection in use to a node.
@@ -382,6 +399,7 @@ impl Links {
             route.repeated_until = now + BACKOFF_MAX;
         }
         if relay.is_none() {
+            route.refused_while_relayed = 0;
             self.direct.insert(peer.node, ());
         }
         let was_relayed = old.is_some_and(|old| old.relay.is_some());
@@ -502,13 +520,18 @@ impl Links {
         let knew_all = self.dialing.remove(&address);
         let random = &mut self.random;
         for (node, route) in self.routes.iter_mut() {
-            if route.address != Some(address) || route.active().is_some() {
+            if route.address != Some(address) {
                 continue;
             }
-            if is_refused && knew_all == Some(true) {
+            let route = route.connections();
+            if let Some(active) = route.active {
+                let counts = u8::from(is_refused && active.relay.is_some());
+                route.refused_while_relayed = route.refused_while_relayed.saturating_add(counts);
+                continue;
+            }
+            if is_refused && knew_all == Some(true) && route.refused_while_relayed < 2 {
                 out.push(Output::Refused { node });
             }
-            let route = route.connections();
             route.backoff = (route.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
             route.dial_after = now + random.span(route.backoff / 2, route.backoff);
             let Some(outbox) = self.outboxes.get_mut(&node) else {
@@ -711,6 +734,34 @@ mod tests {
             Some(link.0)
         };
         out.iter().filter_map(link).collect()
+    }
+
+    #[test]
+    fn refusal_proves_nothing_of_a_node_that_refused_while_it_answered_through_a_relay() {
+        let (node, address) = (NodeId(3), address(3));
+        let is_reported = |links: &mut Links| {
+            step(links, 0, Input::Dial { address });
+            let is_refused = true;
+            step(
+                links,
+                0,
+                Input::DialFailed {
+                    address,
+                    is_refused,
+                },
+            )
+            .contains(&Output::Refused { node })
+        };
+        for (refusals, is_proof) in [(1, true), (2, false)] {
+            let mut links = links(1);
+            step(&mut links, 0, arriving(1, 3, 1, true, through(2, false)));
+            assert!((0..refusals).all(|_| !is_reported(&mut links)));
+            step(&mut links, 0, Input::Down { link: LinkId(1) });
+            assert_eq!(is_reported(&mut links), is_proof);
+            step(&mut links, 0, up(2, 3, 1, true));
+            step(&mut links, 0, Input::Down { link: LinkId(2) });
+            assert!(is_reported(&mut links), "the firewall is gone");
+        }
     }
 
     #[test]
