@@ -757,6 +757,11 @@ impl Link {
         self.close_state == CloseState::GoodbyeSent || self.phase == Phase::Closed
     }
 
+    /// Whether the link has reported [`Output::Closed`].
+    pub(super) fn is_closed(&self) -> bool {
+        self.phase == Phase::Closed
+    }
+
     fn become_closed(&mut self, reason: CloseReason, sink: &mut impl FnMut(Output<'_>)) {
         if self.phase == Phase::Closed {
             return;

@@ -81,7 +81,7 @@ pub struct Session {
     /// The attached links that are not closing, oldest first.
     open_links: Vec<u64>,
     /// The number of the last attachment.
-    attachments: u64,
+    pub(super) attachments: u64,
     config: Arc<Config>,
     /// The protocol version of queued frames.
     version: u8,

@@ -118,6 +118,8 @@ struct Blocked {
     session: u64,
     /// The peer was declared dead meanwhile.
     is_peer_dead: bool,
+    /// The peer has said its last goodbye. Its connection still counts until the socket is closed.
+    has_peer_stopped: bool,
 }
 
 /// A class is full.
@@ -139,6 +141,8 @@ struct Disconnected {
     dial: Time,
     /// When the session ends, if any traffic is pending.
     end: Time,
+    /// How often the session had resumed when the connection ended.
+    resumes: u64,
 }
 
 /// Ends the messages that a connected peer never confirms. While the session is idle, a message may
@@ -192,8 +196,10 @@ impl<W> Traffic<W> {
         let place @ WaiterKey(priority, position) = place.into();
         // Waiters fail with their session if the peer is gone. They would otherwise fill one new
         // session after the other, and wait for each to end.
-        let has_lost_session = |it: &Blocked| it.session != self.session.id();
-        if !self.is_connected() && self.blocked.get(&place).is_some_and(has_lost_session) {
+        if let Some(it) = self.blocked.get(&place)
+            && it.session != self.session.id()
+            && (it.has_peer_stopped || !self.is_connected())
+        {
             return Err(SubmitError::NoConnection);
         }
         let (class, first) = (priority.index(), self.waiters_of(priority).next());
@@ -248,6 +254,7 @@ impl<W> Traffic<W> {
             cost,
             session: self.session.id(),
             is_peer_dead: false,
+            has_peer_stopped: false,
         };
         self.blocked.insert(key, blocked);
         key
@@ -412,10 +419,15 @@ impl<W> Traffic<W> {
         bytes: &[u8],
         sink: &mut impl FnMut(TrafficOutput<'_, W>),
     ) {
-        let waiters = &mut self.waiters;
+        let (waiters, session) = (&mut self.waiters, self.session.id());
         link.receive(now, bytes, &mut self.session, &mut |output| {
             waiters.pass_on(output, sink);
         });
+        if self.session.id() != session && link.is_closed() {
+            for blocked in self.blocked.values_mut() {
+                blocked.has_peer_stopped = true;
+            }
+        }
     }
 
     /// Admits the peer behind a connection: see [`Link::admit`].
@@ -458,7 +470,8 @@ impl<W> Traffic<W> {
 
     /// An admitted connection has ended. If it was the last, and this host did not end it
     /// (`is_lost`), the host connects at once. A peer that hangs up soon after each connect, before
-    /// anything has arrived, counts as continuously disconnected.
+    /// anything has arrived, is dialled no sooner than before. Unless the session has resumed, such
+    /// a peer counts as continuously disconnected.
     pub fn on_disconnected(&mut self, now: Time, is_lost: bool) {
         self.connections = self.connections.saturating_sub(1);
         if self.connections > 0 {
@@ -469,15 +482,20 @@ impl<W> Traffic<W> {
         let is_useless =
             |(_, end, before): &_| now.since(*end) < retry_interval && arrived == *before;
         let last = self.last_disconnected.take().filter(is_useless);
+        let last = last.map(|(disconnected, ..)| disconnected);
         let pause = match is_lost {
             true => Duration::ZERO,
             false => retry_interval,
         };
-        let disconnected = Disconnected {
-            dial: now + pause,
-            end: now + self.session.config().give_up_after(),
-        };
-        self.disconnected = Some(last.map_or(disconnected, |(disconnected, ..)| disconnected));
+        let resumes = self.session.attachments;
+        let end = now + self.session.config().give_up_after();
+        self.disconnected = Some(Disconnected {
+            dial: last.map_or(now + pause, |it| it.dial),
+            end: last
+                .filter(|it| it.resumes == resumes)
+                .map_or(end, |it| it.end),
+            resumes,
+        });
     }
 
     /// A boot of the peer is declared dead. Unless the session is with a later boot, the requests

@@ -36,7 +36,8 @@ const OWN_AGAIN: Duration = Duration::from_millis(10);
 impl<S: Runtime> ClusterNetworkManager<S> {
     /// Sends a message to the host of `target`, a member of the cluster. Resolves when it is in the
     /// other host's inbox; waits while the other host is behind. A dead or unknown target gets 5 s
-    /// to connect, so a send outlasts a quick restart.
+    /// to connect, so a send outlasts a quick restart. While the target still counts as alive, the
+    /// send fails as soon as a dial does.
     ///
     /// ```
     /// # use quorate_runtime::{ClusterNetworkManager, Error, NodeId, runtime::Runtime};
@@ -74,8 +75,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
             .await
     }
 
-    /// Sends a message to a node that need not be a member. Without a connection to it, this node
-    /// also dials `address`. If the future is dropped, the message may still arrive.
+    /// Like [`send`](Self::send), but without a connection this node also dials `address`. A target
+    /// that is not a member yet joins the cluster that way, as by [`add_node`](Self::add_node). If
+    /// the future is dropped, the message may still arrive.
     ///
     /// # Errors
     /// As [`send`](Self::send).

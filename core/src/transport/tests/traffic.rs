@@ -453,6 +453,21 @@ fn host_reconnects_while_traffic_is_pending() {
 }
 
 #[test]
+fn session_that_has_resumed_outlasts_a_second_break() {
+    let mut a = Host::new();
+    a.request(1, NOW + ms(60_000));
+    a.exchange();
+    a.traffic.on_disconnected(NOW, true);
+    a.traffic.on_connected(NOW + ms(5000), address(1));
+    a.link = Link::new(config(), hello(1, 1), None, NOW);
+    a.other.link = Link::new(config(), hello(2, 1), None, NOW);
+    a.exchange();
+    a.traffic.on_disconnected(NOW + ms(6500), true);
+    assert_eq!(a.tick(6500), Some(Stall::Connect));
+    assert_matches!(a.tick(12_500), Some(Stall::Failed(_)));
+}
+
+#[test]
 fn host_connects_to_the_latest_address_when_the_last_connection_ends() {
     let mut a = Host::new();
     a.request(1, NOW + ms(60_000));
@@ -667,6 +682,18 @@ fn sender_in_line_fails_with_its_session_unless_there_is_a_new_connection() {
     assert_eq!(submit(&mut a), Err(SubmitError::NoConnection));
     a.traffic.on_connected(NOW, ([10, 0, 0, 2], 7000).into());
     assert!(submit(&mut a).is_ok());
+}
+
+#[test]
+fn waiting_request_fails_unsent_at_the_last_goodbye_before_the_socket_closes() {
+    let mut a = Host::with_full_window();
+    a.traffic.on_connected(NOW, address(1));
+    let place = a.traffic.enqueue_waiter(Priority::Low, 1000);
+    a.other.session.stop();
+    a.other.link.close();
+    a.exchange();
+    let sent = a.traffic.request(NOW, place, NOW + ms(9000), &[0; 1000], 1);
+    assert_eq!(sent, Err(SubmitError::NoConnection));
 }
 
 #[test]
