@@ -305,7 +305,9 @@ async fn agent_creates_a_deleted_role_again() {
     let mut cluster = Cluster::new("[1, 2]").await;
     let role = cluster.role("writer").await;
     cluster.start_agent(WRITER, Stdio::null());
-    cluster.until_held(&role, true).await;
+    // An agent that has not seen its grant releases nothing, and the deletion waits for the lease.
+    let runs = async || cluster.file("started").exists();
+    cluster.until("it starts", runs).await;
     role.delete().await.expect("a quorum");
     cluster.until_held(&role, true).await;
 }

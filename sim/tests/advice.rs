@@ -47,6 +47,17 @@ fn small_minority_stays_stopped_while_it_slowly_notices_its_losses() {
 }
 
 #[test]
+fn new_node_that_joins_the_minority_is_advised_to_stop() {
+    let all = advice(&format!(
+        "nodes 6\nvoters 5\n{LIGHT}at 5s partition n3 n4 n5 for 55s\nat 30s join n6\nend at 80s"
+    ));
+    let all = Vec::from_iter(all.into_iter().filter(|it| it.0 == 6));
+    let [(6, Verdict::Stop, 40..=45), (6, Verdict::GoOn, 60..)] = all[..] else {
+        panic!("{all:?}");
+    };
+}
+
+#[test]
 fn short_isolation_brings_no_advice() {
     assert_eq!(advice("nodes 5\nat 10s isolate n5 for 7s\nend at 45s"), []);
 }

@@ -143,7 +143,7 @@ impl Roles {
             None => expired.map_or(Duration::ZERO, |it| it.lease),
         };
         // When the holder of an exclusive role has stopped, if it does not ask again (I4).
-        let lease_end = || self.lease_start(&role, state, review) + lease + lease / 10;
+        let lease_end = || self.lease_start(&role, state, review) + with_margin(lease);
         // An earlier leader may have had another spec.
         let stopped = (spec.exclusive || expired.is_some()).then(lease_end);
         if self.under_way.contains_key(&role) {
@@ -189,8 +189,11 @@ impl Roles {
         if self.awaits_report(spec, review) {
             return review.again_at(now + REPORT_POLL);
         }
-        let can_take_over =
-            |new: &Peer| live_holder.is_none_or(|old| can_relieve(*new, old, &role, cluster));
+        // A silent node may be switched off. A grant to it would cost an exclusive role a lease.
+        let can_take_over = |new: &Peer| {
+            !(spec.exclusive && review.is_behind(new.node))
+                && live_holder.is_none_or(|old| can_relieve(*new, old, &role, cluster))
+        };
         let candidate = self.candidate(spec, review, can_take_over);
         let Some(holder) = candidate.filter(can_take_over) else {
             // Placement is not notified of a better report. If it were, the first of several
@@ -218,7 +221,7 @@ impl Roles {
             let command = if self.under_way.contains_key(role) {
                 continue;
             } else if let Some(last) = last.filter(|last| last.is_deleted) {
-                let stopped = self.lease_start(role, *state, review) + last.lease + last.lease / 10;
+                let stopped = self.lease_start(role, *state, review) + with_margin(last.lease);
                 if now < stopped {
                     review.again_at(stopped);
                     continue;
@@ -300,7 +303,7 @@ impl Roles {
     /// The best live voter: most advanced, able to take over, staying in the cluster, with a disk
     /// that does not stall, not lately gone, of the highest priority, in the zone that the role
     /// prefers, following the log, not the restarted holder, with the fewest roles, of the lowest
-    /// id.
+    /// id. A node that does not follow the log cannot take over an exclusive role.
     fn candidate(
         &self,
         spec: &RoleSpec,
@@ -354,11 +357,16 @@ fn report(peer: Peer, role: &RoleName, cluster: &Cluster<'_>) -> Option<Candidat
     Candidate::of_text(cluster.published(peer, &format!("{CANDIDATE_PREFIX}{role}"))?)
 }
 
+/// How long the leader waits for a lease: a tenth longer, as the holder's clock may be slow (I4).
+fn with_margin(lease: Duration) -> Duration {
+    lease + lease / 10
+}
+
 /// If the disk of a holder stalls: when it has stopped, unless it asks for a renewal again (I5).
 fn lease_end_in_stall(holder: Peer, lease: Duration, review: &Review) -> Option<Time> {
     let cluster = review.cluster;
     let asked = cluster.lease_requests?.get(&holder.node).copied();
-    is_stalled(cluster, holder).then(|| asked.unwrap_or(review.leading) + lease + lease / 10)
+    is_stalled(cluster, holder).then(|| asked.unwrap_or(review.leading) + with_margin(lease))
 }
 
 /// Whether `new` can serve a role in place of the stalled `old`, and reports as much data (I5).

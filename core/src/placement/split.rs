@@ -16,7 +16,7 @@
 //! neighbour's gossip can keep all members alive, although the leader is out of reach.
 //!
 //! A node that restarts knows no members until it meets them. So it counts the voters of its log
-//! that it has not met as lost. A new node does not: it has served nothing that it could stop.
+//! that it has not met as lost. A new node does not: it counts only the members that it learns of.
 //!
 //! * I1. Two sides that each see the other as lost, with the same members, are never both advised
 //!   to continue.
@@ -199,7 +199,9 @@ impl Advisor {
             || unknown_voters().next().is_some();
         // Strategies that count nodes need every member (I1). The quorum depends on voters alone,
         // so no other member can stop all nodes by coming and going, or by inventing ones that do.
-        let matters = |node: &NodeId| counts_nodes || cluster.voters.contains(*node);
+        // To a node that no leader has reached yet, any member may be a voter.
+        let all_matter = counts_nodes || cluster.voters.now().is_empty();
+        let matters = |node: &NodeId| all_matter || cluster.voters.contains(*node);
         if !has_lost && !self.is_stopped {
             if !self.reachable.is_empty() && (counts_nodes || self.lost().any(matters)) {
                 // All are back. The next loss counts as the first, even of the same member.

@@ -999,6 +999,26 @@ mod exclusive {
     }
 
     #[test]
+    fn exclusive_role_does_not_return_to_a_holder_that_is_switched_off() {
+        let (role, mut fixture) = exclusive_role();
+        step(&mut fixture, 0, alive(peer(2, 1)));
+        let (key, report) = ("role/device".into(), b"9 1".to_vec().into());
+        fixture.owners.gossip.set_entry(peer(2, 1), key, report);
+        step(&mut fixture, 0, granted(&role, peer(2, 1), 5));
+        step(&mut fixture, 0, leading);
+        fixture.owners.behind = set(&[2]);
+        let expected = Epoch(5);
+        let stopped = applied(6, Command::ReleaseRole { role, expected });
+        assert_eq!(
+            step(&mut fixture, 10_000, stopped),
+            [],
+            "it has the most data"
+        );
+        let out = step(&mut fixture, 10_001, gone(peer(2, 1)));
+        assert_matches!(out[..], [Command::GrantRole { .. }]);
+    }
+
+    #[test]
     fn leader_waits_for_its_own_lease() {
         let (role, mut fixture) = exclusive_role();
         step(&mut fixture, 0, granted(&role, peer(1, 1), 5));

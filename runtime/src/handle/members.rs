@@ -284,6 +284,11 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         // Unlike a read, a proposal waits for a leader, and needs no feature level.
         let Applied { index, outcome } = self.propose(control::Command::Barrier).await?;
         outcome.map_err(Error::NotDecided)?;
+        self.require_applied(index).await
+    }
+
+    /// Waits until this node has applied an entry. Fails after `control.proposal_timeout`.
+    pub(super) async fn require_applied(&self, index: LogIndex) -> Result<(), Error> {
         self.context()?.until_applied(index).await;
         (self.view().await?.status.applied >= index).ok_or_else(|| Refusal::Unknown.into())
     }

@@ -11,7 +11,6 @@ use quorate_core::raft::Role;
 use super::ClusterNetworkManager;
 use crate::drain;
 use crate::error::Error;
-use crate::event::ClusterEvent;
 use crate::published_view::PublishedView;
 use crate::runtime::Runtime;
 
@@ -78,20 +77,14 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         };
         let (index, _) = decided?;
         let context = self.context()?;
-        // A node that has drained already may send no second `Drained`.
         let has_nothing = |view: &PublishedView| {
             let leads = view.status.role == Role::Leader;
             view.is_draining && !leads && view.roles_of(view.status.me).next().is_none()
         };
         let mut has_handed_over = false;
         let work = async {
-            while !context.published.is(has_nothing)
-                && let Some(event) = events.next().await
-            {
-                if event.is_ok_and(|it| matches!(it.event, ClusterEvent::Drained { .. })) {
-                    break;
-                }
-            }
+            // Events only wake this loop: a `Drained` may be that of an earlier drain.
+            while !context.published.is(has_nothing) && events.next().await.is_some() {}
             loop {
                 drain::hand_over(context, |_| {}).await;
                 has_handed_over = true;
@@ -156,7 +149,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// Restarts the nodes one at a time, each by its own [`RestartMethod`](crate::RestartMethod),
     /// while the others keep serving. Returns the plan's log index once this node has applied it,
     /// or after `control.proposal_timeout` if it lags. Every later leader continues the plan, even
-    /// when this node restarts. [`ClusterEvent::Restart`] reports progress and the result.
+    /// when this node restarts. [`ClusterEvent::Restart`](crate::ClusterEvent::Restart) reports
+    /// progress and the result.
     ///
     /// Before a node restarts, it hands over leadership, roles and sessions, and answers its
     /// pending requests. It waits for them a quarter of `timeout`, at least 30 s, and as long again

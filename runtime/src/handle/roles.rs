@@ -189,7 +189,8 @@ impl<S: Runtime> RoleHandle<S> {
     /// # Errors
     /// [`Error::RoleConfigured`] when this node's configuration has the role. [`Error::Name`] when
     /// the name is malformed. [`Error::NotDecided`] when this node does not vote.
-    /// [`Error::NoDecision`] without a quorum.
+    /// [`Error::NoDecision`] without a quorum. [`Refusal::Unknown`] when this node does not follow
+    /// the log.
     pub async fn delete(&self) -> Result<(), Error> {
         let name = self.name()?;
         let role = name.clone();
@@ -197,7 +198,8 @@ impl<S: Runtime> RoleHandle<S> {
             return Err(Error::RoleConfigured { role });
         }
         let delete = control::Command::Placement(PlacementCommand::DeleteRole { role });
-        self.manager.decide(delete).await?;
+        let (index, _) = self.manager.commit(delete).await?;
+        self.manager.require_applied(index).await?;
         let is_done = |view: &PublishedView| !view.placement.is_being_deleted(name);
         self.when(|view| is_done(view).then_some(())).await
     }
@@ -318,9 +320,13 @@ impl<S: Runtime> RoleHandle<S> {
                 // Otherwise the new leader waits for the end of the lease.
                 let _repeated_in_the_background = self.confirm_stopped(ended).await;
             }
-            let there = |state: &&RoleState| state.holder.is_some_and(|holder| holder.node == to);
             let granted = |later: &PublishedView| {
-                if let Some(state) = later.roles.get(&role).filter(there) {
+                // During a pause, an earlier boot of that node may hold the role.
+                if let Some(state) = later.roles.get(&role)
+                    && state
+                        .holder
+                        .is_some_and(|it| it.node == to && later.is_live(it))
+                {
                     return Some(Ok(state.epoch));
                 }
                 let status = &later.status;
@@ -367,9 +373,11 @@ impl<S: Runtime> RoleHandle<S> {
     }
 
     /// Declares that the holder of `epoch` has certainly stopped, for example because its machine
-    /// is switched off or refuses connections. The next node then gets an exclusive role at once
-    /// instead of after the lease. A non-voter may declare this only of itself. If the
-    /// future is dropped, this may still be recorded. On the holder, this is [`HeldRole::release`].
+    /// is switched off. Refused connections are no proof: a firewall may reject them. The next node
+    /// then gets an exclusive role without waiting for the lease. If the holder has reported the
+    /// most data, that happens when it is declared dead. A non-voter may declare this only of
+    /// itself. If the future is dropped, this may still be recorded. On the holder, this is
+    /// [`HeldRole::release`].
     ///
     /// # Errors
     /// [`Error::NotDecided`] when the role has moved already; [`Error::NoDecision`] without a
@@ -390,7 +398,7 @@ impl<S: Runtime> RoleHandle<S> {
         // Closes when this call returns or is dropped.
         let (_call, call_ended) = async_channel::bounded::<!>(1);
         let gives_up =
-            is_holder(context, role, epoch) && context.published.give_up_role(role, epoch);
+            can_release(context, role, epoch) && context.published.give_up_role(role, epoch);
         if gives_up {
             let (shared, role) = (context.clone(), role.clone());
             context.tasks.spawn(async move {
@@ -553,11 +561,13 @@ impl<S: Runtime> HeldRole<S> {
     }
 }
 
-/// Whether the log, as far as this node has applied it, gives it the role under `epoch`.
-fn is_holder<S: Runtime>(context: &NodeContext<S>, role: &RoleName, epoch: Epoch) -> bool {
+/// Whether this node has the role under `epoch`, or had it until a revocation that still waits for
+/// its lease, as far as it has applied the log.
+fn can_release<S: Runtime>(context: &NodeContext<S>, role: &RoleName, epoch: Epoch) -> bool {
     context.published.is(|view| {
-        let holder = Some(view.status.me);
+        let (holder, revoked) = (Some(view.status.me), view.placement.expired.get(role));
         view.roles.get(role) == Some(&RoleState { epoch, holder })
+            || revoked.is_some_and(|it| (it.node, it.epoch) == (Some(view.status.me.node), epoch))
     })
 }
 
@@ -572,9 +582,9 @@ fn epoch_to_release<S: Runtime>(
     (is_ours && view.must_release(role)).then_some(epoch)
 }
 
-/// Proposes to release a role until this node has applied the end of `epoch`.
+/// Proposes to release a role until this node has applied a release or a grant.
 async fn release_while_held<S: Runtime>(context: &NodeContext<S>, role: &RoleName, epoch: Epoch) {
-    while is_holder(context, role, epoch) {
+    while can_release(context, role, epoch) {
         let (role, expected) = (role.clone(), epoch);
         let release = Command::Propose {
             request: None,

@@ -6,12 +6,13 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::pin::pin;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_lite::future::{or, poll_once, yield_now, zip};
-use quorate_runtime::control::RestartEnd;
+use quorate_runtime::control::{self, PlacementCommand, RestartEnd};
 use quorate_runtime::id::{LogIndex, RoleName};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -443,6 +444,34 @@ async fn drain_of_a_node_that_lags_waits_until_its_timeout() {
         pair.resume_learner();
     };
     assert_eq!(zip(drained, resumed).await.0, Ok(()));
+}
+
+#[tokio::test]
+async fn drain_of_a_node_that_lags_does_not_end_with_an_earlier_drain() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let pair = LaggingPair::new(&TestCluster::new(directory.path()), || {}).await;
+    let (role, peer) = (pair.voter.role("shard"), pair.learner.me());
+    role.create(Placement::Voter).await.expect("it leads");
+    role.acquired().await.expect("it runs");
+    let paused = pair.voter.pause_placement(Duration::from_mins(10)).await;
+    paused.expect("it leads");
+    pair.stall_learner().await;
+    for earlier in [
+        PlacementCommand::Drain { peer },
+        PlacementCommand::EndDrain { peer },
+    ] {
+        assert!(
+            pair.voter
+                .propose(control::Command::Placement(earlier))
+                .await
+                .is_ok()
+        );
+    }
+    role.switch_over(peer.node).await.expect("it lives");
+    let mut drained = pin!(pair.learner.drain(Duration::from_secs(3)));
+    assert_eq!(poll_once(&mut drained).await, None);
+    pair.resume_learner();
+    assert_matches!(drained.await, Err(Error::NotDrained { .. }));
 }
 
 #[tokio::test]

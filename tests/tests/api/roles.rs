@@ -28,10 +28,12 @@ on_both_runtimes!(
     role_is_released_when_its_hand_over_is_refused,
     exclusive_role_on_the_leader_is_handed_over_without_waiting_for_its_lease,
     hand_over_of_a_revoked_role_ends_the_wait_for_its_lease,
+    failed_release_of_a_revoked_role_is_repeated,
     draining_node_releases_an_exclusive_role_while_it_stands_by,
     draining_node_releases_an_exclusive_role_when_its_hand_over_fails,
     exclusive_role_of_a_node_that_leaves_moves_without_waiting_for_its_lease,
     role_stays_with_its_dead_holder_until_a_pause_ends,
+    switch_over_in_a_pause_does_not_return_the_epoch_of_an_earlier_boot,
     node_takes_roles_again_after_the_end_of_its_drain,
     new_role_goes_to_the_most_advanced_node,
     role_stays_exclusive_and_keeps_its_zone_when_it_is_created_again,
@@ -242,6 +244,38 @@ async fn hand_over_of_a_revoked_role_ends_the_wait_for_its_lease<S: Runtime>() {
     assert!(acquired(next).await.epoch() > epoch);
 }
 
+async fn failed_release_of_a_revoked_role_is_repeated<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path());
+    let builder = cluster.node::<S>(1, 2).configure(|it| {
+        it.control.role_lease = Duration::from_mins(10);
+        it.control.proposal_timeout = Duration::from_secs(2);
+    });
+    let one = builder.build().await.expect("a node");
+    one.start().await.expect("it starts");
+    let join = async || {
+        let two = cluster.started::<S>(2, 2).await;
+        let joined = two.join_cluster(Vec::from_iter(one.local_addr())).await;
+        joined.expect("it joins");
+        two
+    };
+    let two = join().await;
+    let role = two.role(ROLE);
+    role.create(Placement::Voter)
+        .await
+        .expect("a quorum decides");
+    let held = acquired(&one).await;
+    let deleted = async { panic!("{:?} before the release", role.delete().await) };
+    with_timeout(&S::default(), "the revocation", or(held.lost(), deleted)).await;
+
+    two.shutdown().await;
+    wait_for_status(&one, |it| it.leader.is_none().then_some(())).await;
+    assert_matches!(held.release().await, Err(Error::NoDecision { .. }));
+    let two = join().await;
+    let deleted = with_timeout(&S::default(), "the release", two.role(ROLE).delete()).await;
+    assert_eq!(deleted, Ok(()));
+}
+
 async fn draining_node_releases_an_exclusive_role_while_it_stands_by<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let (all, old, _) = three_with_exclusive_role::<S>(&TestCluster::new(directory.path())).await;
@@ -342,6 +376,35 @@ async fn role_stays_with_its_dead_holder_until_a_pause_ends<S: Runtime>() {
             .then_some(())
     })
     .await;
+}
+
+async fn switch_over_in_a_pause_does_not_return_the_epoch_of_an_earlier_boot<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path()).with_stable_leader();
+    let one = cluster.started::<S>(1, 2).await;
+    let builder = cluster.node::<S>(2, 2);
+    let builder = builder.configure(|it| it.control.proposal_timeout = Duration::from_secs(3));
+    let two = builder.build().await.expect("a node");
+    two.start().await.expect("it starts");
+    let seeds = Vec::from_iter(two.local_addr());
+    one.join_cluster(seeds.clone()).await.expect("it joins");
+    let created = one.role(ROLE).create(Placement::Leader).await;
+    created.expect("a quorum decides");
+    acquired(&one).await;
+    let paused = one.pause_placement(Duration::from_mins(10)).await;
+    paused.expect("a quorum decides");
+    let transferred = one.transfer_leadership(Some(NodeId(2))).await;
+    transferred.expect("it is up to date");
+    one.shutdown().await;
+
+    let one = cluster.started::<S>(1, 2).await;
+    one.join_cluster(seeds).await.expect("it joins");
+    if leader(&one).await == NodeId(1) {
+        let transferred = one.transfer_leadership(Some(NodeId(2))).await;
+        transferred.expect("it is up to date");
+    }
+    let moved = two.role(ROLE).switch_over(NodeId(1)).await;
+    assert_matches!(moved, Err(error) if error.may_have_happened());
 }
 
 async fn node_takes_roles_again_after_the_end_of_its_drain<S: Runtime>() {

@@ -768,6 +768,34 @@ async fn health_names_another_voter_whose_disk_stalls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deletion_of_a_role_fails_on_a_node_that_does_not_follow_the_log() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(directory.path()).with_stable_leader();
+    let (mut all, disk) = (Vec::new(), FaultyDisk::default());
+    for node in 1..=3 {
+        let mut builder = cluster.node::<TokioRuntime>(node, 3).configure(|it| {
+            it.raft.appends_in_flight_max = 1;
+            it.control.proposal_timeout = Duration::from_secs(3);
+        });
+        if node == 3 {
+            builder = builder.disk(Box::new(disk.clone()));
+        }
+        let manager = builder.build().await.expect("a node");
+        manager.start().await.expect("it starts");
+        if let Some(seed) = all.first().and_then(ClusterNetworkManager::local_addr) {
+            manager.join_cluster(vec![seed]).await.expect("it joins");
+        }
+        all.push(manager);
+    }
+    assert!(all[2].propose(Command::Barrier).await.is_ok());
+    disk.is_stuck.store(true, Ordering::SeqCst);
+    let created = all[0].role("shard").create(Placement::Leader).await;
+    created.expect("a quorum");
+    let deleted = all[2].role("shard").delete().await;
+    assert_matches!(deleted, Err(error) if error.may_have_happened());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn configure_cannot_contradict_the_certificate() {
     let directory = tempfile::tempdir().expect("a directory");
     let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
