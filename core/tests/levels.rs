@@ -162,6 +162,29 @@ fn level_is_not_raised_while_an_old_learner_may_come_back_from_an_outage() {
 }
 
 #[test]
+fn only_voter_that_has_restarted_waits_for_its_old_learner_before_it_raises_the_level() {
+    let mut cluster = Cluster::of_build(1, 5, OLD);
+    cluster.start(2);
+    let seeds = vec![address(1)];
+    let joined = ask(&mut cluster, 2, Command::Join { seeds });
+    assert_eq!(joined, Ok(Answer::Joined));
+    cluster.run_for(1_000);
+    cluster.build = NEW;
+    cluster.kill(1);
+    cluster.cut_off([2]);
+    cluster.start(1);
+    let (request, command) = (None, control::Command::RaiseLevel { to: Level(2) });
+    let ticket = cluster.command(1, Command::Propose { request, command });
+    cluster.run_for(2_000);
+    cluster.cut_off([]);
+    assert_eq!(join(&mut cluster, 1), Ok(Answer::Joined));
+    cluster.run_until(20_000, "an answer", |c| c.answers.contains_key(&ticket));
+    let (node, knows) = (NodeId(2), OLD);
+    let refused = Refused::Level(RaiseRefused::Unsupported { node, knows });
+    assert_eq!(raise(&mut cluster, 1, 2), Err(refused));
+}
+
+#[test]
 fn joining_node_of_an_older_build_is_rejected_until_it_is_upgraded() {
     let mut cluster = three_nodes(NEW);
     assert_eq!(level_of(&cluster, 1), Level(2), "its founder's newest");

@@ -50,7 +50,11 @@ impl Node {
         let leader = self.raft.soft_state().leader;
         let asks = leader.is_some_and(|leader| leader != self.me.node);
         let is_known = self.control.state().level() >= Level::FORWARDED_READS;
-        let why = Unconfirmed::Level;
+        // A node without a log does not know the level in force.
+        let why = match self.control.state().applied() {
+            LogIndex(0) => Unconfirmed::Late,
+            _ => Unconfirmed::Level,
+        };
         (asks && !is_known).then_some(Refusal::NotConfirmed { leader, why })
     }
 
@@ -396,6 +400,14 @@ impl Node {
                 return next.push(control::Input::NotAppended(envelope).into());
             }
             return next.push(control::Input::Refused { envelope, refused }.into());
+        }
+        // An only voter is elected before it has met its learners again, which may be older.
+        if let Command::RaiseLevel { .. } = envelope.command
+            && self.has_restarted
+            && self.raft.voters().is_only(self.me.node)
+            && self.placement.is_catching_up(self.now)
+        {
+            return next.push(control::Input::NotAppended(envelope).into());
         }
         let data = Payload::copy_from(&self.buffers.bytes);
         let kept = data.clone();

@@ -69,8 +69,9 @@ pub enum Unconfirmed {
     /// confirm this one in time.
     #[error("the leader could not confirm it")]
     ByLeader,
-    /// It was not confirmed in time, or its read index was not applied here in time.
-    #[error("it took too long")]
+    /// It was not confirmed in time, or its read index was not applied here in time, or this node
+    /// has no log yet.
+    #[error("it took too long, or this node is behind")]
     Late,
     /// Too many reads wait here.
     #[error("too many reads are waiting")]
