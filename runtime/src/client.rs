@@ -24,7 +24,7 @@ use quorate_core::time::Time;
 use quorate_core::transport::{Config as TransportConfig, Priority};
 use quorate_core::wire::codec;
 
-use self::addresses::{Addresses, lookup_of};
+use self::addresses::{Addresses, Names};
 use crate::access::Access;
 use crate::discovery::lookup::LOOKUP_TIMEOUT;
 use crate::error::Error;
@@ -163,13 +163,13 @@ impl<S: Runtime> Client<S> {
     ) -> Result<Self, Error> {
         let names = Vec::from_iter(names);
         let shown = format!("{names:?}");
-        let lookup = lookup_of(names);
-        let found = lookup.run(&S::default(), LOOKUP_TIMEOUT).await;
+        let names = Names::new(names);
+        let found = names.resolve(&S::default(), LOOKUP_TIMEOUT).await;
         let mut addresses = Addresses::fixed(found.map_err(|error| Error::Unresolved {
             names: shown,
             reason: error.to_string(),
         })?);
-        addresses.lookup = Some(Arc::new(lookup));
+        addresses.names = Some(Arc::new(names));
         Self::open(identity, addresses, transport).await
     }
 
@@ -463,7 +463,7 @@ impl<S: Runtime> Client<S> {
                 | Command::ConfirmRead
                 | Command::Backup { offset: 0 }
         );
-        let has_no_other = |it: &Addresses| it.all.len() == 1 && it.lookup.is_none();
+        let has_no_other = |it: &Addresses| it.all.len() == 1 && it.names.is_none();
         if !needs_quorum || has_no_other(&self.addresses()) {
             return self.ask_node(command).await;
         }
@@ -484,10 +484,11 @@ impl<S: Runtime> Client<S> {
         self.inner.waiting_since.lock()
     }
 
-    /// Breaks the connection if the node has no quorum. Overload alone does not break it.
+    /// Breaks the connection if the node has no quorum, or has lost its log. Overload alone does
+    /// not break it.
     async fn disconnect_without_quorum(&self) {
         if let Ok(Answer::Status(status)) = self.ask_node(Command::Status).await
-            && !status.has_quorum
+            && (!status.has_quorum || status.waiting.is_some())
             && let Some(peer) = self.inner.context.directory.get(status.me.node)
         {
             peer.connections().iter().for_each(|it| peer.cut(it));
@@ -663,9 +664,9 @@ async fn connect<S: Runtime>(
         tracing::warn!(%error, "cannot reload the client's identity: the last one stays");
     }
     let head_start = context.transport.idle_timeout / HEAD_START_DIVISOR;
-    let lookup = addresses.lock().lookup.clone();
-    if let Some(lookup) = lookup {
-        match lookup.run(&context.runtime, head_start).await {
+    let names = addresses.lock().names.clone();
+    if let Some(names) = names {
+        match names.resolve(&context.runtime, head_start).await {
             Ok(found) => addresses.lock().update(found),
             Err(error) => tracing::debug!(%error, "the client keeps the addresses of its names"),
         }

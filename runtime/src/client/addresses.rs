@@ -1,31 +1,45 @@
 //! The addresses of a client, and the order in which it tries them.
 
+use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::discovery::lookup::Lookup;
+use crate::discovery::lookup::{Found, Lookup};
+use crate::runtime::Runtime;
 use crate::sync::Mutex;
 
-/// A lookup of all names. One that does not resolve keeps its last addresses.
-pub(super) fn lookup_of(names: Vec<impl ToSocketAddrs + Send + Sync + 'static>) -> Lookup {
-    let known = Mutex::new(vec![Vec::new(); names.len()]);
-    Lookup::new(move || {
-        let mut failure = None;
-        for (nth, name) in names.iter().enumerate() {
-            match name.to_socket_addrs().map(Vec::from_iter) {
-                Ok(addresses) => known.lock()[nth] = addresses,
-                Err(error) => failure = Some(error),
+/// The names that the host has given, each with its last addresses.
+pub(super) struct Names(Vec<(Lookup, Mutex<Vec<SocketAddr>>)>);
+
+impl Names {
+    pub(super) fn new<N: ToSocketAddrs + Send + Sync + 'static>(names: Vec<N>) -> Names {
+        let entry = |name: N| {
+            let lookup = Lookup::new(move || name.to_socket_addrs().map(Vec::from_iter));
+            (lookup, Mutex::default())
+        };
+        Names(names.into_iter().map(entry).collect())
+    }
+
+    /// Resolves all names at the same time. One that fails or hangs keeps its last addresses.
+    pub(super) async fn resolve<S: Runtime>(&self, runtime: &S, limit: Duration) -> Found {
+        let lookups = Vec::from_iter(self.0.iter().map(|(it, _)| it.start(runtime, limit)));
+        let (mut all, mut failure) = (Vec::new(), io::Error::other("there is no name"));
+        for (lookup, (_, last)) in lookups.into_iter().zip(&self.0) {
+            match lookup.await {
+                Ok(addresses) => *last.lock() = addresses,
+                Err(error) => failure = error,
             }
+            all.extend_from_slice(&last.lock());
         }
-        let found = known.lock().concat();
-        failure.filter(|_| found.is_empty()).map_or(Ok(found), Err)
-    })
+        (!all.is_empty()).then_some(all).ok_or(failure)
+    }
 }
 
 #[derive(Clone, Default)]
 pub(super) struct Addresses {
-    /// Resolves the names that the host has given, if it gave names.
-    pub(super) lookup: Option<Arc<Lookup>>,
+    /// `None` if the host gave addresses.
+    pub(super) names: Option<Arc<Names>>,
     /// The addresses that the host has given, or that its names had at the last lookup.
     pub(super) configured: Vec<SocketAddr>,
     /// The configured addresses and those of leaders, in the order in which to try them.

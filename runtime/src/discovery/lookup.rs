@@ -33,29 +33,36 @@ impl Lookup {
         }
     }
 
-    /// Returns at least one address. An answer that comes after `limit` is used by the next call,
-    /// unless that gets a newer one.
-    pub(crate) async fn run<S: Runtime>(&self, runtime: &S, limit: Duration) -> Found {
+    /// Begins a lookup, which finds at least one address or fails. An answer that comes after
+    /// `limit` is used by the next call, unless that gets a newer one.
+    pub(crate) fn start<S: Runtime>(
+        &self,
+        runtime: &S,
+        limit: Duration,
+    ) -> impl Future<Output = Found> + Send {
+        let end = runtime.now() + limit;
         let running = self.answer.sender_count() - 1;
         // A lookup that has failed late was already counted, as a timeout.
         let late = iter::from_fn(|| self.answers.try_recv().ok());
         let late = late.filter_map(Result::ok).last();
-        if running < LOOKUPS_MAX {
+        let spawned = (running < LOOKUPS_MAX).then(|| {
             let (resolve, answer) = (self.resolve.clone(), self.answer.clone());
             // A lookup cannot be cancelled, and tokio waits for its blocking work at shutdown.
-            thread::Builder::new()
-                .name("quorate-dns".into())
-                .spawn(move || answer.try_send(resolve()))?;
-        }
-        let answer = runtime.within(limit, self.answers.recv()).await;
-        let found = answer.and_then(Result::ok).unwrap_or_else(|| {
-            let reason = format!("the resolver has not answered within {limit:?}");
-            Err(io::Error::new(io::ErrorKind::TimedOut, reason))
+            let thread = thread::Builder::new().name("quorate-dns".into());
+            thread.spawn(move || answer.try_send(resolve()))
         });
-        let found = found.or_else(|error| late.ok_or(error))?;
-        match found.is_empty() {
-            true => Err(io::Error::other("the name has no address")),
-            false => Ok(found),
+        async move {
+            spawned.transpose()?;
+            let answer = runtime.within(end.since(runtime.now()), self.answers.recv());
+            let found = answer.await.and_then(Result::ok).unwrap_or_else(|| {
+                let reason = format!("the resolver has not answered within {limit:?}");
+                Err(io::Error::new(io::ErrorKind::TimedOut, reason))
+            });
+            let found = found.or_else(|error| late.ok_or(error))?;
+            match found.is_empty() {
+                true => Err(io::Error::other("the name has no address")),
+                false => Ok(found),
+            }
         }
     }
 }

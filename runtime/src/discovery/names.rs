@@ -69,7 +69,7 @@ impl<S: Runtime> Watcher<S> {
     async fn resolve(&self) -> Found {
         let mut found = self
             .lookup
-            .run(&self.context.runtime, LOOKUP_TIMEOUT)
+            .start(&self.context.runtime, LOOKUP_TIMEOUT)
             .await?;
         // DNS servers rotate their answers, so ignore the order.
         found.sort_unstable();

@@ -160,6 +160,33 @@ async fn client_follows_a_name_to_a_node_that_has_moved<S: Runtime>() {
 }
 
 #[tokio::test]
+async fn name_that_hangs_does_not_hide_the_other_names_of_a_client() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let identity = identity(&test_cluster, "client-shop");
+    let names = [Name::default(), Name::default()];
+    let old = test_cluster.started::<TokioRuntime>(1, 1).await;
+    names[1].set(old.local_addr());
+    let client =
+        Client::<TokioRuntime>::connect_by_name(&identity, names.clone(), TransportConfig::LAN);
+    let client = client.await.expect("it is let in");
+
+    let (hanging, (_until_test_ends, gate)) = (names[0].clone(), async_channel::bounded::<()>(1));
+    let (locked, is_locked) = async_channel::bounded(1);
+    std::thread::spawn(move || {
+        let _lock = hanging.0.lock();
+        locked.try_send(()).expect("there is room");
+        let _closed = futures_lite::future::block_on(gate.recv());
+    });
+    is_locked.recv().await.expect("the name hangs from now on");
+    old.shutdown().await;
+    let moved = test_cluster.started::<TokioRuntime>(1, 1).await;
+    names[1].set(moved.local_addr());
+    let answered = async { while client.status().await.is_err() {} };
+    with_timeout(&TokioRuntime::default(), "an answer", answered).await;
+}
+
+#[tokio::test]
 async fn node_that_knows_no_voters_keeps_the_saved_addresses() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());

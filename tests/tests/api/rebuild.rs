@@ -3,14 +3,17 @@
 use std::assert_matches;
 use std::fs;
 
-use quorate_tests::cluster::{TestCluster, leader, members, wait_for_status, with_timeout};
+use quorate_tests::cluster::{
+    POLL_INTERVAL, TestCluster, leader, members, wait_for_status, with_timeout,
+};
 use quorate_tokio::control::{Command, Effect};
+use quorate_tokio::core::node;
 use quorate_tokio::core::raft::Role;
 use quorate_tokio::id::RoleName;
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
-    Builder, ClusterNetworkManager, DiskError, NodeId, Placement, QUARANTINE_PREFIX, StartError,
-    Status, Waiting,
+    Builder, Client, ClusterNetworkManager, DiskError, NodeId, Placement, QUARANTINE_PREFIX,
+    StartError, Status, Waiting,
 };
 
 fn primary() -> RoleName {
@@ -198,6 +201,15 @@ async fn voter_with_deleted_data_stays_out_where_rebuilds_need_consent() {
     wait_for_status(&three, |status| stays_out(status).then_some(())).await;
     let health = three.health_check().await.to_string();
     assert!(health.contains("rebuild = true"), "{health}");
+    let operator = crate::identities::identity(&test_cluster, "operator-anna");
+    let addresses = [three.local_addr().expect("it listens"), seed];
+    let client = Client::connect(&operator, addresses).await.expect("let in");
+    let reads_elsewhere = async {
+        while client.ask(node::Command::ConfirmRead).await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "a read", reads_elsewhere).await;
     three.shutdown().await;
     drop(three);
 
