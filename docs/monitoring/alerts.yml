@@ -86,7 +86,7 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: "a replicated state at {{ $labels.instance }} has halted, hangs or is missing"
+          summary: "a replicated state at {{ $labels.instance }} has halted, hangs, is missing or was not opened"
           runbook: docs/operations.md#quoratestatefailed
       - alert: QuorateApplyLag
         expr: quorate_raft_commit_index - quorate_raft_applied_index + quorate_health_states_backlog > 10000

@@ -16,9 +16,9 @@ use quorate_tests::cluster::{
 use quorate_tokio::core::level::Level;
 use quorate_tokio::core::node::Config;
 use quorate_tokio::{
-    Builder, CONFIG_FILE, ClusterEvent, ClusterNetworkManager, NodeId, Participant, Payload,
-    Placement, Recording, RestartMethod, TokioRuntime, TransactionId, TransactionOutcome, Vote,
-    control,
+    Builder, CONFIG_FILE, ClusterEvent, ClusterNetworkManager, Entry, NodeId, Participant, Payload,
+    Placement, Recording, RestartMethod, StateMachine, TokioRuntime, TransactionId,
+    TransactionOutcome, Vote, control,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -172,6 +172,36 @@ async fn drain_fails_if_the_quorum_needs_the_node() {
     assert!(text.ends_with(": stop it\n"), "{text}");
     let text = cluster.ask("drain", "n2").await.expect_err("n3 drains");
     assert!(text.contains("do not stop it"), "{text}");
+}
+
+#[tokio::test]
+async fn drain_fails_if_the_state_has_halted_on_another_voter() {
+    #[derive(Default, serde::Serialize, serde::Deserialize)]
+    struct Fragile;
+
+    impl StateMachine for Fragile {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, _: Entry<()>) {
+            panic!("a defect of the host");
+        }
+    }
+
+    let cluster = Cluster::new(3).await;
+    let third = &cluster.nodes[2];
+    let state = third.replicated::<Fragile>("c").await.expect("it runs");
+    state.apply(()).await.expect_err("it halts");
+    let text = cluster
+        .ask("drain", "n2")
+        .await
+        .expect_err("only n1 is left");
+    assert!(text.contains("do not stop it"), "{text}");
+    cluster.ask("drain", "n2 --end").await.expect("a quorum");
+    cluster
+        .ask("drain", "n3")
+        .await
+        .expect("it needs a restart");
 }
 
 /// n1 and n2 reach each other only through n3, and the partition status does not show that yet.

@@ -49,7 +49,8 @@ metrics! {
         /// Times a timer was so late that it would cost a leader its term. Followers have fewer
         /// timers, and miss short stalls.
         event_loop_stalls: Counter in Health,
-        /// Replicated states that keep this node from being ready: halted, missing or hung.
+        /// Replicated states that keep this node from being ready: halted, missing, hung, or large
+        /// and not opened.
         states_failed: Gauge in Health,
         /// Committed entries that wait for the `apply` of this node's replicated states.
         states_backlog: Gauge in Health,

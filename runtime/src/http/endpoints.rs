@@ -259,6 +259,7 @@ impl<S: Runtime> Endpoints<S> {
             "partitioned": view.partition != PartitionStatus::Whole,
             "only_bridge": view.is_only_bridge,
             "disk_stalled": view.is_disk_stalled,
+            "has_states": self.context.state_failures().is_empty(),
             "strategy": self.context.router.strategy().to_string(),
             "sessions": {
                 "held": sessions.sessions,

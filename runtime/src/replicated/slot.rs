@@ -221,6 +221,14 @@ impl Slot {
                 self.name
             ));
         }
+        // Only its task can tell whether this node has it.
+        if self.is_on_disk.load(Ordering::Relaxed) && !self.is_open() {
+            return Some(format!(
+                "this node has not opened the large replicated state `{}` yet: call \
+                 `replicated_on_disk` with that name",
+                self.name
+            ));
+        }
         let busy = now.since((*self.busy_since.lock())?);
         (busy >= limit).then(|| {
             format!(
@@ -500,8 +508,8 @@ impl Slots {
         self.all.lock().values().cloned().collect()
     }
 
-    /// Describes each state that has halted, is missing, or has been busy with one batch for
-    /// `limit`.
+    /// Describes each state that has halted, is or may be missing, or has been busy with one batch
+    /// for `limit`.
     pub(crate) fn problems(&self, now: Time, limit: Duration) -> Vec<String> {
         self.all()
             .iter()
@@ -513,6 +521,8 @@ impl Slots {
     pub(crate) fn unopened(&self) -> Vec<String> {
         let mut all = self.all();
         all.retain(|it| it.was_asked_to_save.load(Ordering::Relaxed) && !it.is_open());
+        // `problems` reports the large ones.
+        all.retain(|it| !it.is_on_disk.load(Ordering::Relaxed));
         let describe = |slot: &Arc<Slot>| {
             format!(
                 "this node has not opened the replicated state `{}`, so it takes no snapshot and \

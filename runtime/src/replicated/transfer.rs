@@ -301,17 +301,22 @@ fn others<S: Runtime>(context: &NodeContext<S>) -> Vec<Member> {
     members.filter(is_other).cloned().collect()
 }
 
-/// Returns the connection to a node, and dials it if there is none.
-async fn reach<S: Runtime>(context: &Arc<NodeContext<S>>, node: NodeId) -> io::Result<Arc<Peer>> {
+/// Returns the connection to a process, and dials it if there is none. Fails when it is dead.
+async fn reach<S: Runtime>(context: &Arc<NodeContext<S>>, to: Process) -> io::Result<Arc<Peer>> {
+    let (node, end) = (to.node, context.runtime.now() + REACH_TIMEOUT);
     if let Some(peer) = context.directory.connected(node) {
         return Ok(peer);
     }
     if let Some(address) = context.address_of(node) {
         context.submit(DriverEvent::Dial { node, address }).await;
     }
-    let reached = context.directory.wait_for(node);
-    let reached = context.runtime.within(REACH_TIMEOUT, reached).await;
-    reached.ok_or_else(|| io::ErrorKind::NotConnected.into())
+    while context.published.is(|it| it.is_live(to)) && context.runtime.now() < end {
+        let reached = context.directory.wait_for(node);
+        if let Some(peer) = context.runtime.within(CHECK_INTERVAL, reached).await {
+            return Ok(peer);
+        }
+    }
+    Err(io::ErrorKind::NotConnected.into())
 }
 
 /// A request that is not answered yet.
@@ -360,7 +365,7 @@ async fn wait<S: Runtime>(
         }
         let reached = context
             .runtime
-            .within(CHECK_INTERVAL, reach(context, asked.node));
+            .within(CHECK_INTERVAL, reach(context, asked));
         if let Some(Ok(_)) = reached.await {
             connected_at = context.runtime.now();
         }
@@ -456,6 +461,9 @@ pub(crate) async fn until_others_hold<S: Runtime>(
                 let holding = holds(context, next, &slot).await;
                 if holding == Holding::Holds {
                     holders.insert(next);
+                    continue;
+                }
+                if !published.is(|it| it.is_live(next)) {
                     continue;
                 }
                 let now = context.runtime.now();
@@ -571,7 +579,7 @@ enum Holding {
 async fn holds<S: Runtime>(context: &Arc<NodeContext<S>>, voter: Process, slot: &Slot) -> Holding {
     let machine = slot.name.clone();
     let answer = async {
-        let peer = reach(context, voter.node).await?;
+        let peer = reach(context, voter).await?;
         let answer = ask(context, &peer, Request::Hold { machine }).await?;
         wait(context, voter, answer, 2 * APPLY_TIMEOUT).await
     };
@@ -646,7 +654,7 @@ async fn fetch_from<S: Runtime>(
     let machine = slot.name.clone();
     let fetch = context.transfers.fetch_from(voter.node);
     let _fetch = fetch.ok_or_else(|| io::Error::other("another state is fetched from it"))?;
-    let peer = reach(context, voter.node).await?;
+    let peer = reach(context, voter).await?;
     let opened = ask(context, &peer, Request::Open { machine, index }).await?;
     let Answer::Opened(size) = wait(context, voter, opened, COPY_TIMEOUT).await? else {
         return Err(refused());

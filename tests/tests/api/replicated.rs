@@ -2032,6 +2032,17 @@ async fn restarted_only_voter(cluster: &TestCluster, has_learner: bool) -> Tokio
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn large_state_is_a_problem_until_the_host_opens_it() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let one = restarted_only_voter(&TestCluster::new(directory.path()), false).await;
+    leader(&one).await;
+    let is_named = async || (one.health_check().await.to_string()).contains("not opened the large");
+    assert!(is_named().await);
+    let _state = open_large(&one).await;
+    assert!(!is_named().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restarted_only_voter_does_not_leave_with_a_state_that_a_forgotten_learner_lacks() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());

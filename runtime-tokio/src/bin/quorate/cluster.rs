@@ -166,8 +166,9 @@ impl Target {
     pub(crate) async fn connect(&self) -> Result<Client> {
         let mut addresses = self.node.addresses.clone();
         let first = self.connect_to(addresses.clone()).await?;
-        let has_quorum =
-            async |client: &Client| client.status().await.is_ok_and(|it| it.has_quorum);
+        // A node that has lost its log hears from the leader, too.
+        let is_in_quorum = |it: Status| it.has_quorum && it.waiting.is_none();
+        let has_quorum = async |client: &Client| client.status().await.is_ok_and(is_in_quorum);
         if addresses.len() == 1 || has_quorum(&first).await {
             return Ok(first);
         }
@@ -575,13 +576,15 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     let voters = client.status().await.map_err(|it| unchecked(&it))?.voters;
     // In an idle cluster, the drain's entry is the first write that a disk can hang on.
     sleep(STALL_NOTICED.saturating_sub(decided_at.elapsed())).await;
+    // A node that cannot serve its own states is not missed for them.
+    let needs_states = own["has_states"] == true;
     let mut healthy = Vec::new();
     for other in members {
         // A learner can take over a role, too.
         let is_holder = members_of(&after).any(|it| it["node"] == other.node.0 && holds_roles(it));
         if (voters.contains(other.node) || is_holder)
             && stays(other.node)
-            && follows_log(&options.target, &other, LogIndex(index)).await
+            && follows_log(&options.target, &other, LogIndex(index), needs_states).await
         {
             healthy.push(other.node);
         }
@@ -599,8 +602,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     if let Some(successor) = members_of(&after).find(is_silent_successor) {
         return Err(format!(
             "{drained} is drained, but do not stop it: n{} may have taken over one of its roles, \
-             but is silent, draining or without a working disk. See `quorate status`; `--end` ends \
-             the drain",
+             but is silent, draining, or without a working disk or replicated state. See `quorate \
+             status`; `--end` ends the drain",
             successor["node"]
         )
         .into());
@@ -618,8 +621,8 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     } else {
         return Err(format!(
             "{drained} is drained, but do not stop it: the cluster would lose its quorum, because \
-             other voters are missing, silent, draining or without working disks. See `quorate \
-             status`; `--end` ends the drain"
+             other voters are missing, silent, draining, or without working disks or replicated \
+             states. See `quorate status`; `--end` ends the drain"
         )
         .into());
     };
@@ -658,14 +661,21 @@ async fn needed_as_bridge(target: &Target, own: &Value, members: &[Member]) -> O
 }
 
 /// Asks a member itself: one whose disk is lost or hangs is alive, but acknowledges nothing. One
-/// that was just cut off is alive, too, but does not apply the entry `recent`.
-async fn follows_log(target: &Target, member: &Member, recent: LogIndex) -> bool {
+/// that was just cut off is alive, too, but does not apply the entry `recent`. One whose
+/// replicated state is missing or has halted applies the entry, but cannot serve that state.
+async fn follows_log(
+    target: &Target,
+    member: &Member,
+    recent: LogIndex,
+    needs_states: bool,
+) -> bool {
     let asked = async {
         let client = target.connect_to([member.address]).await.ok()?;
-        let is_stalled = cluster(&client).await.ok()?["disk_stalled"] == true;
+        let page = cluster(&client).await.ok()?;
+        let fails = page["disk_stalled"] == true || needs_states && page["has_states"] == false;
         let follows =
             |it: &Status| it.me.node == member.node && it.waiting.is_none() && it.applied >= recent;
-        Some(!is_stalled && until(&client, Duration::from_secs(1), follows).await.ok()?)
+        Some(!fails && until(&client, Duration::from_secs(1), follows).await.ok()?)
     };
     matches!(timeout(Duration::from_secs(3), asked).await, Ok(Some(true)))
 }
