@@ -619,7 +619,9 @@ impl Node {
             && let Some(last) = last
             // A firewall may reject new connections while the cluster's own still work.
             && last.state != quorate_tokio::State::Alive
-            && !self.decided().synchronous.is_empty()
+            // This read needs a quorum. A node that a firewall cuts off is refused everywhere, and
+            // its confirmation would take effect when the firewall opens.
+            && self.decisions.read(|it| !it.synchronous.is_empty()).await?
             && self.both_refuse(last.address, primary.server, state).await
         {
             log!("{} has stopped: nothing answers there", last.node);
