@@ -381,12 +381,11 @@ impl Transactions {
             coordinator.aborted.pop_first();
         }
         // A transaction that is neither acknowledged nor committed was aborted without an entry.
-        let recent = except.range(coordinator.settled..);
-        let mut decisions: BTreeMap<u64, bool> = recent.map(|number| (*number, false)).collect();
-        let held = coordinator.decisions.iter();
-        let held = held.filter(|(number, _)| !is_acknowledged(number));
-        decisions.extend(held.map(|(number, commits)| (*number, *commits)));
-        (coordinator.decisions, coordinator.settled) = (decisions, before);
+        for number in except.range(coordinator.settled..) {
+            coordinator.decisions.entry(*number).or_insert(false);
+        }
+        coordinator.decisions.retain(|it, _| !is_acknowledged(it));
+        coordinator.settled = before;
         // Both lists may have grown, and a node can have a thousand epochs.
         let node = coordinator.process.node;
         let latest_first = self.coordinators.values_mut().rev();
