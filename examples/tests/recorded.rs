@@ -47,11 +47,7 @@ fn recording_of_a_killed_leader_is_replayed_and_explained() {
         .arg(&recordings)
         .output()
         .expect("the demo starts");
-    assert!(
-        demo.status.success(),
-        "{}",
-        String::from_utf8_lossy(&demo.stderr)
-    );
+    assert!(demo.status.success(), "{demo:?}");
 
     // Loading the recordings replays every step and compares it with the recorded one.
     let paths = [recordings];
