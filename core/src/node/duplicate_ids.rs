@@ -8,7 +8,7 @@
 //! connects to n1. n1 dials A and reaches the first process, so it rejects the second. Had n3
 //! restarted, the dial would have reached the new process or failed, and n1 would have admitted the
 //! new process. Only a direct dial counts: a relay could answer in place of A. If n1 reaches n3
-//! only through a relay, it rejects other processes while that connection lasts.
+//! only through a relay, it closes the connections of other processes while that one lasts.
 //!
 //! * I1: each held connection waits for one dial, which ends in `LinkUp` or `DialFailed`. If that
 //!   dial has ended in a connection that is held too, its result counts at once.
