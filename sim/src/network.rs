@@ -52,6 +52,8 @@ pub struct Network {
     cuts: BTreeMap<Option<usize>, LinkSet>,
     /// Their union, which each segment is checked against.
     cut: LinkSet,
+    /// The cut links that refuse dials, each with the faults that make it, as in `cuts`.
+    rejecting: BTreeSet<(usize, usize, Option<usize>)>,
     changes: u64,
     base: Quality,
     /// Overrides of the base quality; later ones win. Usually empty, which is the fast path.
@@ -79,6 +81,7 @@ impl Network {
     pub fn new(nodes: usize, base: Quality, random: Random) -> Network {
         Network {
             cut: LinkSet::empty(nodes),
+            rejecting: BTreeSet::new(),
             changes: 0,
             cuts: BTreeMap::new(),
             base,
@@ -113,12 +116,26 @@ impl Network {
         links.set((from, to), true);
     }
 
+    /// Cuts one directed link as [`Network::close`] does, and refuses the dials over it.
+    pub fn reject(&mut self, from: usize, to: usize, until: Option<usize>) {
+        self.close(from, to, until);
+        self.rejecting.insert((from, to, until));
+    }
+
+    /// Whether a firewall refuses the dials from one node to another.
+    #[must_use]
+    pub fn rejects(&self, from: usize, to: usize) -> bool {
+        let faults = (from, to, None)..=(from, to, Some(usize::MAX));
+        self.is_cut(from, to) && self.rejecting.range(faults).next().is_some()
+    }
+
     /// Opens one directed link.
     pub fn open(&mut self, from: usize, to: usize) {
         self.changes += 1;
         for links in self.cuts.values_mut().chain([&mut self.cut]) {
             links.set((from, to), false);
         }
+        self.rejecting.retain(|it| (it.0, it.1) != (from, to));
         self.stalled.retain(|it| (it.0, it.1) != (from, to));
     }
 
@@ -133,6 +150,7 @@ impl Network {
         self.changes += 1;
         self.cut.bits.fill(0);
         self.cuts.clear();
+        self.rejecting.clear();
     }
 
     /// Ends a fault: opens the links that no other fault cuts, and undoes its other effects.
@@ -144,6 +162,7 @@ impl Network {
             }
         }
         self.layers.retain(|layer| layer.fault != Some(fault));
+        self.rejecting.retain(|(.., by)| *by != Some(fault));
         self.stalled.retain(|(.., by)| *by != fault);
     }
 

@@ -9,14 +9,14 @@ mod area;
 mod chaos;
 
 use clap::ValueEnum;
-use quorate_core::placement::{CANDIDATE_PREFIX, Candidate};
+use quorate_core::placement::{CANDIDATE_PREFIX, Candidate, Placement};
 use quorate_core::seed::{Random, Seed, Stream};
 
 pub use self::area::Area;
 use self::chaos::{Chaos, DRIFT_PPM_MAX, Kind};
 use crate::plan::{
-    Change, Crash, CrashPoint, Fault, Hostile, NetworkLinks, NodeCommand, Plan, RestartOptions,
-    ScheduledFault, Senders, SessionClients, Who,
+    Change, Crash, CrashPoint, Fault, Hostile, NetworkLinks, NodeCommand, PartitionMember, Plan,
+    RestartOptions, ScheduledFault, Senders, SessionClients, Who,
 };
 use crate::scenarios;
 use crate::simulation::EXCLUSIVE;
@@ -49,6 +49,10 @@ enum Feature {
     Maintenance,
     Load,
     Deletions,
+    Firewalls,
+    Backups,
+    Timers,
+    Settings,
 }
 
 impl Feature {
@@ -78,7 +82,49 @@ pub fn expand(seed: u64) -> Plan {
             plan
         }
     };
-    vary_entry_and_exit(plan)
+    vary_firewalls(vary_entry_and_exit(plan))
+}
+
+/// Sometimes makes firewalls reject instead of drop: they refuse dials, and some reset connections.
+fn vary_firewalls(mut plan: Plan) -> Plan {
+    let random = &mut Feature::Firewalls.random(&plan);
+    if !random.chance(250) {
+        return plan;
+    }
+    for index in 0..plan.faults.len() {
+        let at = plan.faults[index].at.ms();
+        if let Some(links) = links_cut_by(&plan.faults[index].fault)
+            && random.chance(700)
+        {
+            plan.faults[index].fault = Fault::Reject(links.clone());
+            if random.chance(600) {
+                plan.schedule(at, Fault::Reset(links));
+            }
+        }
+    }
+    plan.faults.sort_by_key(|scheduled| scheduled.at);
+    plan
+}
+
+/// The links of a cut, or of a partition into two groups of named nodes.
+fn links_cut_by(fault: &Fault) -> Option<NetworkLinks> {
+    let named = |member: &PartitionMember| match member {
+        PartitionMember::One(who) => Some(*who),
+        PartitionMember::Others(_) | PartitionMember::Rest => None,
+    };
+    let side = |group: &[PartitionMember]| {
+        let side: Vec<Who> = group.iter().map(named).collect::<Option<_>>()?;
+        (!side.is_empty()).then_some(side)
+    };
+    if let Fault::Cut(links) = fault {
+        Some(links.clone())
+    } else if let Fault::Partition(groups) = fault
+        && let [one, other] = &groups[..]
+    {
+        Some(NetworkLinks::between(side(one)?, side(other)?))
+    } else {
+        None
+    }
 }
 
 /// Sometimes lets the nodes find each other without `join_cluster`, as most real ones do, and has
@@ -145,9 +191,12 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
         narrow_appends(&mut plan, &mut random);
         add_maintenance(&mut plan, 600);
         add_deletions(&mut plan, 400);
+        add_backups(&mut plan, 400);
         keep_busy(&mut plan, 100);
+        vary_timers(&mut plan, 150);
+        vary_settings(&mut plan, 200);
     }
-    vary_entry_and_exit(plan)
+    vary_firewalls(vary_entry_and_exit(plan))
 }
 
 /// Sometimes enables lease reads, with a drift bound that no clock of the plan exceeds.
@@ -242,7 +291,10 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     narrow_appends(&mut plan, random);
     add_maintenance(&mut plan, 300);
     add_deletions(&mut plan, 200);
+    add_backups(&mut plan, 300);
     keep_busy(&mut plan, 50);
+    vary_timers(&mut plan, 150);
+    vary_settings(&mut plan, 200);
     plan
 }
 
@@ -303,11 +355,10 @@ fn add_latency(plan: &mut Plan, node: u64, others: Vec<Who>, random: &mut Random
 /// one, during the faults. Now and then the faults or the calm last for minutes, so that slow
 /// timers fire as well.
 fn add_maintenance(plan: &mut Plan, permille: u16) {
-    let (random, nodes) = (&mut Feature::Maintenance.random(plan), initial_nodes(plan));
-    if !(1..=7).contains(&nodes.len()) || !random.chance(permille) {
+    let Some((ref mut random, nodes, last)) = commands_for(plan, Feature::Maintenance, permille)
+    else {
         return;
-    }
-    let last = plan.faults.last().map_or(0, |it| it.at.ms()).max(3_000);
+    };
     for _ in 0..random.within(1..=8) {
         let (who, at) = (Who::Node(pick(&nodes, random)), random.within(1_000..=last));
         let (command, undo) = match random.below(4) {
@@ -344,27 +395,113 @@ fn add_maintenance(plan: &mut Plan, permille: u16) {
     plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
-/// Sometimes deletes roles and registers during the faults, and uses their names again.
+/// Sometimes deletes roles and registers during the faults, uses their names again, and makes roles
+/// follow the leader.
 fn add_deletions(plan: &mut Plan, permille: u16) {
-    let (random, nodes) = (&mut Feature::Deletions.random(plan), initial_nodes(plan));
-    if !(1..=7).contains(&nodes.len()) || !random.chance(permille) {
+    let Some((ref mut random, nodes, last)) = commands_for(plan, Feature::Deletions, permille)
+    else {
         return;
-    }
-    let last = plan.faults.last().map_or(0, |it| it.at.ms()).max(3_000);
+    };
     for _ in 0..random.within(2..=16) {
         let (who, at) = (Who::Node(pick(&nodes, random)), random.within(1_000..=last));
         let role = pick(&["shard", "archive", EXCLUSIVE, EXCLUSIVE], random).to_string();
         let key = format!("asked-{}", random.below(2));
         let version = random.chance(300).then(|| random.below(4));
-        let command = match random.below(6) {
+        let command = match random.below(8) {
             0 | 1 => NodeCommand::DeleteRole(role),
-            2 => NodeCommand::CreateRole(role),
+            2 => NodeCommand::CreateRole(role, None),
+            6 | 7 => NodeCommand::CreateRole(role, Some(Placement::Leader)),
             3 => NodeCommand::Delete(key, version),
             _ => NodeCommand::Write(key, at.to_string(), version),
         };
         plan.schedule(at, Fault::Ask(who, command));
     }
     plan.faults.sort_by_key(|scheduled| scheduled.at);
+}
+
+/// Sometimes begins backups during the faults. Their snapshots come early, and keep more entries.
+fn add_backups(plan: &mut Plan, permille: u16) {
+    let Some((ref mut random, nodes, last)) = commands_for(plan, Feature::Backups, permille) else {
+        return;
+    };
+    for _ in 0..random.within(1..=20) {
+        let who = [Who::LEADER, Who::Node(pick(&nodes, random))];
+        let backup = Fault::Ask(pick(&who, random), NodeCommand::Backup);
+        plan.schedule(random.within(1_000..=last), backup);
+    }
+    plan.faults.sort_by_key(|scheduled| scheduled.at);
+}
+
+/// Decides whether a small cluster gets the commands of a feature. If so, returns the feature's
+/// stream, the nodes that may get them, and until which millisecond.
+fn commands_for(plan: &Plan, feature: Feature, permille: u16) -> Option<(Random, Vec<u64>, u64)> {
+    let (mut random, nodes) = (feature.random(plan), initial_nodes(plan));
+    let last = plan.faults.last().map_or(0, |it| it.at.ms()).max(3_000);
+    ((1..=7).contains(&nodes.len()) && random.chance(permille)).then_some((random, nodes, last))
+}
+
+/// Sometimes changes Raft's timers and the lease, as an operator with slow disks or a distant site
+/// does. The other timers stay, so the ratios between them vary.
+fn vary_timers(plan: &mut Plan, permille: u16) {
+    let random = &mut Feature::Timers.random(plan);
+    if plan.nodes > 7 || !random.chance(permille) {
+        return;
+    }
+    let heartbeat = pick(&[20, 50, 100, 250, 500, 1_000], random);
+    let least = (heartbeat * pick(&[3, 3, 5, 10], random)).clamp(150, 3_000);
+    let most = least * pick(&[5, 8, 8], random) / 4 + 1;
+    plan.set("raft.heartbeat_interval", ms(heartbeat), None);
+    plan.set("raft.election_timeout_min", ms(least), None);
+    plan.set("raft.election_timeout_max", ms(most), None);
+    if !plan.is_set("control.role_lease") {
+        let lease = pick(&[1_500, 3_000, 3_000, 6_000], random);
+        plan.set("control.role_lease", ms(lease), None);
+    }
+    // A log that takes one command at a time cannot keep up on such disks.
+    if least >= 1_500 && !plan.is_set("raft.uncommitted_bytes_max") && random.chance(400) {
+        plan.disk.sync_max = ms(random.within(100..=800));
+        plan.disk.sync_min = plan.disk.sync_max.half();
+    }
+    plan.end = plan.end.plus(ms(8 * most));
+}
+
+/// Sometimes gives a few other keys an unusual value, on all nodes or on one.
+fn vary_settings(plan: &mut Plan, permille: u16) {
+    const VALUES: &[(&str, &[&str])] = &[
+        ("voter_management.target", &["1", "3", "7"]),
+        ("voter_management.replace_after", &["1s", "5s"]),
+        ("split_brain", &["keep-majority", "down-all"]),
+        ("membership.indirect_relays", &["0", "1"]),
+        ("membership.gossip_fanout", &["1"]),
+        ("membership.retransmit_factor", &["1"]),
+        ("membership.probe_timeout", &["200ms", "900ms"]),
+        ("membership.leave_timeout", &["1s", "15s"]),
+        ("membership.lifeguard.health_max", &["0"]),
+        ("membership.lifeguard.dogpile", &["false"]),
+        ("membership.lifeguard.buddy", &["false"]),
+        ("membership.lifeguard.nacks", &["false"]),
+        ("gossip.announce_fanout", &["1"]),
+        ("gossip.departed_retention", &["0s"]),
+        ("health.unreachable_after", &["500ms"]),
+        ("health.settle", &["100ms"]),
+        ("raft.learner_heartbeat_divisor", &["1", "50"]),
+        ("raft.election_priority_delay", &["500ms", "2s"]),
+        ("control.forward_interval", &["20ms", "2s"]),
+        ("control.proposal_timeout", &["3s"]),
+        ("transport.idle_timeout", &["2s", "15s"]),
+        ("transport.keepalive_interval_max", &["30s"]),
+    ];
+    let random = &mut Feature::Settings.random(plan);
+    if plan.nodes > 7 || !random.chance(permille) {
+        return;
+    }
+    for _ in 0..random.within(1..=4) {
+        let (key, values) = pick(VALUES, random);
+        let node = random.chance(300).then(|| random.within(1..=plan.nodes));
+        if !plan.is_set(key) {
+            plan.set(key, pick(values, random), node);
+        }
+    }
 }
 
 /// Sometimes puts the nodes of a cluster with learners into zones, between which votes then move.
@@ -701,6 +838,10 @@ mod tests {
             " loss ",
             " bandwidth ",
             " half-open ",
+            " reject ",
+            " backup\n",
+            " on leader\n",
+            "config raft.heartbeat_interval ",
             " reset ",
             " stall ",
             " silently",

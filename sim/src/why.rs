@@ -538,12 +538,13 @@ impl<'a> Explanation<'a> {
 
 /// Whether a later event certainly ends a fault that hit these nodes. A repair of other links may
 /// not.
-fn is_ended_by(fault: &Fault, hit: &[NodeId], later: &What) -> bool {
-    let What::FaultInjected(later) = later else {
-        return matches!(later, What::Healed);
+fn is_ended_by(fault: &Fault, hit: &[NodeId], what: &What) -> bool {
+    let What::FaultInjected(later) = what else {
+        return matches!(what, What::Healed);
     };
     let is_mended = !hit.is_empty() && hit.iter().all(|it| later.hits.contains(it));
     match (fault, &later.scheduled.fault) {
+        (Fault::Reject(links), _) => is_ended_by(&Fault::Cut(links.clone()), hit, what),
         (Fault::Cut(_) | Fault::Partition(_), Fault::Partition(_)) => true,
         (Fault::Cut(links), Fault::Heal(same)) | (Fault::Network(links, _), Fault::Calm(same))
             if links == same && hit == later.hits =>

@@ -52,6 +52,7 @@ pub async fn apply(cluster: &mut Cluster, number: usize, fault: &Fault) -> Optio
         | Fault::Hostile(..)
         | Fault::Calm(_)
         | Fault::HalfOpen(_)
+        | Fault::Reject(_)
         | Fault::Reset(_)
         | Fault::Stall(_)
         | Fault::SlowCpu(..)

@@ -38,6 +38,7 @@ fn fault(fault: &Fault) -> Option<&'static str> {
         Fault::SlowDisk(..) | Fault::StallDisk(_) => Some("its disk has one speed"),
         Fault::FailDisk(_) | Fault::FlipBit(_) => Some("its disk never fails"),
         Fault::HalfOpen(_) => Some("its connections are never half-open"),
+        Fault::Reject(_) => Some("its network only drops, and never rejects"),
         Fault::Reset(_) => Some("it cannot reset a single connection"),
         Fault::Stall(_) => Some("its network cannot release held data in one burst"),
         Fault::SlowCpu(..) => Some("its processors are all alike"),

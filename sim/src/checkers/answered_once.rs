@@ -2,6 +2,7 @@
 //! Exactly-once semantics at the client (Raft thesis §6.3) rest on this.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_core::id::{NodeId, Ticket};
 use quorate_core::node::{Command, Config};
@@ -12,7 +13,7 @@ use super::bounds::{Extra, ns};
 
 /// How much longer than a proposal a command may take, by its own timeout.
 #[must_use]
-pub fn longer_ns(command: &Command, config: &Config) -> u64 {
+pub fn longer_ns(command: &Command, config: &Config, until_heal: Duration) -> u64 {
     let election = config.raft.election_timeout_max;
     let timeout = if let Command::Leave = command {
         // One timeout to hand over the vote, and one to announce the leave.
@@ -21,6 +22,9 @@ pub fn longer_ns(command: &Command, config: &Config) -> u64 {
         election * 5
     } else if let Command::TransferLeadership { .. } = command {
         (election * 5).max(BACKLOG_WAIT_MAX + election)
+    } else if let Command::Backup { .. } = command {
+        // It has no timeout: during a change of the voters it waits for a leader.
+        until_heal + config.control.proposal_timeout + election * 8
     } else {
         return 0;
     };

@@ -1,7 +1,7 @@
 //! Fits the time bounds of the checkers to the configuration and the clocks of a run.
 //!
 //! The constant in each checker holds for the preset `lan` and for clocks that are at most 5% slow,
-//! which covers every plan that the search generates. A bound changes only for plans beyond that.
+//! which covers most plans that the search generates. A bound changes only for plans beyond that.
 //! For example, `wan` has an election timeout of 2 s instead of 0.3 s, so a leader without a
 //! majority must step down after 2 s + 2 × 1.7 s. A bound about one node follows only that node's
 //! timers and clock.
@@ -86,6 +86,7 @@ impl Checkers {
         checkers.core_goes_on.extra_ns = elections + pauses;
         checkers.hostile_peer.extra_ns = pauses;
         checkers.placement_settles.extra_ns = elections;
+        checkers.transfers_agree.extra_ns = elections;
         // A half-open connection outlasts the heal, until it times out.
         let idle = most(|it| ns(it.transport.idle_timeout));
         let idle = idle.saturating_sub(ns(transport::Config::LAN.idle_timeout));
@@ -274,8 +275,14 @@ mod tests {
     }
 
     #[test]
-    fn no_bound_moves_for_the_search_or_a_built_in_scenario() {
-        let drawn = (0..100).map(swarm::expand);
+    fn no_bound_moves_for_a_plan_with_the_timers_of_lan_or_a_built_in_scenario() {
+        let timers = [
+            "raft.election_timeout_max",
+            "raft.election_priority_delay",
+            "control.proposal_timeout",
+        ];
+        let keeps_timers = |plan: &Plan| !timers.iter().any(|key| plan.is_set(key));
+        let drawn = (0..130).map(swarm::expand).filter(keeps_timers);
         let slowest = plan("at 1s clock all drift -5%");
         let built_in = scenarios::ALL.iter().map(|it| it.plan(1));
         for plan in drawn.chain(built_in).chain([slowest]) {

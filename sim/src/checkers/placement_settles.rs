@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_core::control::sessions::BUCKETS;
-use quorate_core::control::{Placement, State};
+use quorate_core::control::{Placement, RoleSpec, State};
 use quorate_core::id::{LogIndex, Peer, RoleName};
 use quorate_core::membership::{self, Member};
 use quorate_core::node::View;
@@ -80,7 +80,9 @@ pub fn work_left(leader: &View<'_>, running: &[View<'_>]) -> Option<Work> {
             last.lease + last.lease / 10,
         );
     }
-    for spec in leader.config().roles.iter().chain(&placement.roles) {
+    let is_in_force = |spec: &&RoleSpec| placement.roles.iter().all(|it| it.name != spec.name);
+    let configured = leader.config().roles.iter().filter(is_in_force);
+    for spec in configured.chain(&placement.roles) {
         let holder = state.role(&spec.name).and_then(|role| role.holder);
         let is_misplaced = match spec.placement {
             Placement::Leader => is_able(me) && holder != Some(me),

@@ -30,6 +30,8 @@ pub struct Checker {
     holders: BTreeMap<RoleName, Peer>,
     /// Roles that a host has granted or released explicitly.
     asked: BTreeSet<RoleName>,
+    /// Roles that a host has asked to follow the leader.
+    pub on_leader: BTreeSet<RoleName>,
 }
 
 impl Checker {

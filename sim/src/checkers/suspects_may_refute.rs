@@ -1,6 +1,6 @@
 //! Suspicion before death: a member is declared dead only after it was suspected for a while, so
 //! that it can refute (SWIM §4.2; Lifeguard §IV-B shortens the time with each confirmation). A
-//! process that has ended needs no such time.
+//! process that has ended needs no such time, and a firewall that refuses a dial looks the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,8 @@ pub struct Checker {
     jumped: Option<u64>,
     /// Processes that have ended; their machine may refuse connections, which proves it.
     ended: BTreeSet<Peer>,
+    /// The last incarnation of each running process in which a dial of it was refused.
+    refused: BTreeMap<Peer, Incarnation>,
     /// How much shorter the shortest probe period of this run is.
     pub(super) less_ns: u64,
 }
@@ -43,6 +45,11 @@ impl Checker {
         self.ended.insert(peer);
     }
 
+    /// A dial of a process is refused, although it runs with this incarnation.
+    pub fn refused(&mut self, peer: Peer, incarnation: Incarnation) {
+        self.refused.insert(peer, incarnation);
+    }
+
     /// Some node suspects `peer`.
     pub fn suspected(&mut self, peer: Peer, incarnation: Incarnation, now: u64) {
         self.since.entry((peer, incarnation)).or_insert(now);
@@ -56,6 +63,7 @@ impl Checker {
         let least = (TIMEOUT_NS - self.less_ns) / (MILLION + self.fast_ppm) * MILLION;
         match self.since.get(&(peer, incarnation)) {
             _ if self.ended.contains(&peer) => Ok(()),
+            _ if self.refused.get(&peer) >= Some(&incarnation) => Ok(()),
             Some(since) if now - since >= least || self.jumped >= Some(*since) => Ok(()),
             Some(since) => Err(format!(
                 "{by} marks {peer} dead {} ms after the first suspicion",
@@ -94,6 +102,9 @@ mod tests {
         assert!(checker.died(by, ended, FIRST, 10).is_err());
         checker.ended(ended);
         assert_eq!(checker.died(by, ended, FIRST, 10), Ok(()));
+        checker.refused(peer, FIRST);
+        assert_eq!(checker.died(by, peer, FIRST, 10), Ok(()));
+        assert!(checker.died(by, peer, after_refuting, 10).is_err());
     }
 
     #[test]

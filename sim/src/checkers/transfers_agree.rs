@@ -17,6 +17,8 @@ pub struct Checker {
     /// By transfer: whether it committed, and who reported that first (`None`: the client).
     ended: BTreeMap<u64, (bool, Option<NodeId>)>,
     committed_by: BTreeSet<(u64, NodeId)>,
+    /// How much longer elections take in this run.
+    pub(super) extra_ns: u64,
 }
 
 impl Checker {
@@ -51,6 +53,18 @@ impl Checker {
         )
     }
 
+    /// A participant has been in doubt for `for_ns` since the heal.
+    ///
+    /// # Errors
+    /// That is too long.
+    pub fn in_doubt(&self, transfer: u64, node: NodeId, for_ns: u64) -> Verdict {
+        must!(
+            for_ns <= DOUBT_MAX_NS + self.extra_ns,
+            "{node} has been in doubt about transfer {transfer} for {} ms",
+            for_ns / 1_000_000
+        )
+    }
+
     /// Whether a transfer is known to have taken effect.
     #[must_use]
     pub fn is_committed(&self, transfer: u64) -> bool {
@@ -67,18 +81,6 @@ impl Checker {
 /// The total is not 0, its initial value.
 pub fn sum(sum: i64) -> Verdict {
     must!(sum == 0, "the accounts sum to {sum} instead of 0")
-}
-
-/// A participant has been in doubt for `for_ns` while the cluster had a quorum.
-///
-/// # Errors
-/// That is too long.
-pub fn in_doubt(transfer: u64, node: NodeId, for_ns: u64) -> Verdict {
-    must!(
-        for_ns <= DOUBT_MAX_NS,
-        "{node} has been in doubt about transfer {transfer} for {} ms",
-        for_ns / 1_000_000
-    )
 }
 
 #[cfg(test)]
@@ -101,7 +103,14 @@ mod tests {
     fn lost_money_and_long_in_doubt_periods_are_rejected() {
         assert_eq!(sum(0), Ok(()));
         assert!(sum(-5).is_err());
-        assert_eq!(in_doubt(1, NodeId(1), DOUBT_MAX_NS), Ok(()));
-        assert!(in_doubt(1, NodeId(1), DOUBT_MAX_NS + 1).is_err());
+        assert_eq!(
+            Checker::default().in_doubt(1, NodeId(1), DOUBT_MAX_NS),
+            Ok(())
+        );
+        assert!(
+            Checker::default()
+                .in_doubt(1, NodeId(1), DOUBT_MAX_NS + 1)
+                .is_err()
+        );
     }
 }

@@ -1,5 +1,7 @@
 //! The kinds of faults and repairs.
 
+use quorate_core::placement::Placement;
+
 use super::{Change, CrashPoint, DiskOutcome, NetworkLinks, PartitionMember, Who};
 use crate::span::Span;
 
@@ -8,6 +10,8 @@ use crate::span::Span;
 pub enum Fault {
     /// These links carry nothing; data in flight is held until they heal.
     Cut(NetworkLinks),
+    /// A cut by a firewall that rejects instead of dropping: dials over these links are refused.
+    Reject(NetworkLinks),
     /// These links open again.
     Heal(NetworkLinks),
     /// Only nodes of the same group reach each other; a node in no group is isolated.
@@ -133,8 +137,9 @@ pub enum NodeCommand {
     Grant(String, u64, Option<u64>),
     /// Release a role, with the same epoch condition as `Grant`.
     Release(String, Option<u64>),
-    /// Keep a role placed on a voter from now on. A configured role keeps its spec.
-    CreateRole(String),
+    /// Keep a role placed from now on. A configured role keeps the rest of its spec, and by default
+    /// also its placement; another one goes to a voter.
+    CreateRole(String, Option<Placement>),
     /// Delete a role. The leader grants a configured one again.
     DeleteRole(String),
     /// Read a register.
@@ -157,6 +162,8 @@ pub enum NodeCommand {
     EndDrain,
     /// Commit a no-op command through the log.
     Barrier,
+    /// Begin a backup, for which the node takes a snapshot early.
+    Backup,
     /// Write a key of the node's gossiped state.
     SetState(String, String),
     /// Delete a key of the node's gossiped state.
@@ -188,6 +195,7 @@ impl Fault {
     pub fn lasting(&self) -> Lasting {
         match self {
             Fault::Cut(_)
+            | Fault::Reject(_)
             | Fault::Partition(_)
             | Fault::Network(..)
             | Fault::Pause(_)
@@ -257,6 +265,7 @@ impl Fault {
         matches!(
             self,
             Fault::Cut(_)
+                | Fault::Reject(_)
                 | Fault::Heal(_)
                 | Fault::Partition(_)
                 | Fault::Network(..)
@@ -272,6 +281,7 @@ impl Fault {
     pub fn retain(&mut self, mut keep: impl FnMut(&mut Who) -> bool) -> bool {
         match self {
             Fault::Cut(links)
+            | Fault::Reject(links)
             | Fault::Heal(links)
             | Fault::Network(links, _)
             | Fault::Calm(links)

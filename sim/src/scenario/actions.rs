@@ -15,7 +15,7 @@ pub(super) const VERBS: &str = "\
     crash kill restart pause resume partition cut isolate deafen mute heal mend latency delay \
     loss duplication duplicate reordering reorder spikes bandwidth network calm disk half-open \
     reset stall cpu slow clock drift flip hostile join leave ask transfer add remove promote \
-    demote drain undrain rolling burst expect";
+    demote reject drain undrain rolling burst expect";
 
 /// The words that may follow `crash`, for spelling suggestions.
 const CRASH: &str = "\
@@ -64,6 +64,7 @@ impl Draft {
             "resume" => each(self.node_list(clause)?, Fault::Resume),
             "partition" => vec![Fault::Partition(self.groups(clause)?)],
             "cut" => vec![Fault::Cut(self.links(clause)?)],
+            "reject" => vec![Fault::Reject(self.links(clause)?)],
             "isolate" => each(self.node_list(clause)?, isolate),
             "deafen" => each(self.node_list(clause)?, |who| cut(vec![], vec![who])),
             "mute" => each(self.node_list(clause)?, |who| cut(vec![who], vec![])),

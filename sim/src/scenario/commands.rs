@@ -4,6 +4,8 @@ use std::fmt;
 
 use quorate_core::id::RoleName;
 
+use quorate_core::placement::Placement;
+
 use super::clause::{Clause, Parsed};
 use super::draft::Draft;
 use super::values;
@@ -13,7 +15,7 @@ use crate::plan::NodeCommand;
 const COMMANDS: &str = "\
     leave add-voter remove-voter remove-node admit-node transfer raise-level members status role \
     grant release create-role delete-role read write delete rolling-restart pause-placement \
-    resume-placement drain end-drain barrier set-state delete-state read-state";
+    resume-placement drain end-drain barrier backup set-state delete-state read-state";
 
 impl Draft {
     /// Parses the command that follows `ask NODE`.
@@ -40,7 +42,7 @@ impl Draft {
                 NodeCommand::Grant(role, self.numbered(clause)?, clause.after("under", epoch)?)
             }
             "release" => NodeCommand::Release(role(clause)?, clause.after("under", epoch)?),
-            "create-role" => NodeCommand::CreateRole(role(clause)?),
+            "create-role" => NodeCommand::CreateRole(role(clause)?, clause.after("on", placement)?),
             "delete-role" => NodeCommand::DeleteRole(role(clause)?),
             "read" => NodeCommand::Read(key(clause)?),
             "write" => {
@@ -54,12 +56,20 @@ impl Draft {
             "resume-placement" => NodeCommand::ResumePlacement,
             "drain" => NodeCommand::Drain,
             "end-drain" => NodeCommand::EndDrain,
+            "backup" => NodeCommand::Backup,
             "barrier" => NodeCommand::Barrier,
             "set-state" => NodeCommand::SetState(key(clause)?, value(clause)?),
             "delete-state" => NodeCommand::DeleteState(key(clause)?),
             _ => NodeCommand::ReadState(key(clause)?),
         })
     }
+}
+
+fn placement(clause: &mut Clause<'_>) -> Parsed<Placement> {
+    Ok(match clause.one_of("a placement", "leader voter")? {
+        "leader" => Placement::Leader,
+        _ => Placement::Voter,
+    })
 }
 
 fn role(clause: &mut Clause<'_>) -> Parsed<String> {
@@ -103,7 +113,14 @@ impl fmt::Display for NodeCommand {
                 write!(f, "grant \"{role}\" to n{to}{}", under(epoch))
             }
             NodeCommand::Release(role, epoch) => write!(f, "release \"{role}\"{}", under(epoch)),
-            NodeCommand::CreateRole(role) => write!(f, "create-role \"{role}\""),
+            NodeCommand::CreateRole(role, placement) => {
+                write!(f, "create-role \"{role}\"")?;
+                f.write_str(match placement {
+                    Some(Placement::Leader) => " on leader",
+                    Some(Placement::Voter) => " on voter",
+                    None => "",
+                })
+            }
             NodeCommand::DeleteRole(role) => write!(f, "delete-role \"{role}\""),
             NodeCommand::Read(key) => write!(f, "read \"{key}\""),
             NodeCommand::Write(key, value, version) => {
@@ -118,6 +135,7 @@ impl fmt::Display for NodeCommand {
             NodeCommand::ResumePlacement => f.write_str("resume-placement"),
             NodeCommand::Drain => f.write_str("drain"),
             NodeCommand::EndDrain => f.write_str("end-drain"),
+            NodeCommand::Backup => f.write_str("backup"),
             NodeCommand::Barrier => f.write_str("barrier"),
             NodeCommand::SetState(key, value) => write!(f, "set-state \"{key}\" \"{value}\""),
             NodeCommand::DeleteState(key) => write!(f, "delete-state \"{key}\""),

@@ -124,6 +124,7 @@ impl Display for Fault {
         let everywhere = NetworkLinks::default();
         match self {
             Fault::Cut(links) => write!(f, "cut {links}"),
+            Fault::Reject(links) => write!(f, "reject {links}"),
             Fault::Heal(links) if *links == everywhere => f.write_str("heal"),
             Fault::Heal(links) => write!(f, "heal {links}"),
             Fault::Partition(groups) => {

@@ -131,6 +131,7 @@ fn action_synonyms_parse_to_the_canonical_fault() {
         ),
         ("at 5s crash n2 silently", "crash n2 silently"),
         ("at 5s half-open n1 <-> n2", "half-open n1 <-> n2"),
+        ("at 5s reject n1 for 2s", "reject n1 <-> all for 2s"),
         ("at 5s reset leader", "reset leader <-> all"),
         ("at 5s stall n1 -> n2 for 1s", "stall n1 -> n2 for 1s"),
         (

@@ -187,6 +187,9 @@ fn quiet_disk(plan: &Plan) -> Vec<Plan> {
 /// One fault a little plainer: an untorn crash, a crash at the first such moment.
 fn plainer_faults(plan: &Plan) -> Vec<Plan> {
     each_fault(plan, |scheduled| {
+        if let Fault::Reject(links) = &scheduled.fault {
+            scheduled.fault = Fault::Cut(links.clone());
+        }
         let Fault::Crash(_, crash) = &mut scheduled.fault else {
             return;
         };

@@ -14,6 +14,7 @@ use crate::checkers::bounds::ns;
 use crate::engine::{Due, ProcessDue};
 use crate::marks::Mark;
 use crate::network::{Conn, End, Pipe, Segment, hops};
+use crate::plan::{Fault, ScheduledFault};
 
 /// A connection attempt over a stalled link retries after this long.
 const RETRY_NS: u64 = 20_000_000;
@@ -73,6 +74,10 @@ impl Simulation {
         }
         let answers = |to: &usize| self.network.connects(from, *to) && !self.hosts[*to].is_silent;
         let failed = |is_refused| ProcessDue::DialFailed { dial, is_refused };
+        if let Some(to) = target.filter(|to| self.network.rejects(from, *to)) {
+            let at = self.network.arrival(self.now, (to, from), 0);
+            return self.push_for(from, at, failed(true));
+        }
         let Some(to) = listener.filter(answers) else {
             let again = self.now + ns(CONNECT_INTERVAL);
             if again < until {
@@ -162,6 +167,14 @@ impl Simulation {
         let (pending, _) = process.dials[dial];
         // The node would mistake the failure of another dial for that of its own.
         if pending.is_solicited {
+            let target = host_at(pending.address).and_then(|to| self.hosts.get(to)?.view());
+            let is_reject = |it: &ScheduledFault| matches!(it.fault, Fault::Reject(_));
+            if let Some(running) = target.filter(|_| is_refused)
+                && self.plan.faults.iter().any(is_reject)
+            {
+                let incarnation = running.membership().incarnation();
+                (self.checkers.suspects_may_refute).refused(running.me(), incarnation);
+            }
             let failed = Event::DialFailed {
                 address: pending.address,
                 is_refused,
@@ -276,14 +289,18 @@ impl Simulation {
     }
 
     /// Delivers the next segment that has arrived at an end, unless the link is cut or stalled, or
-    /// its relay is paused.
+    /// its relay is paused. A firewall that rejects passes a close on, as a reset.
     pub(super) fn take_segment(&mut self, conn: usize, end: usize) -> Option<()> {
         let state = self.conns[conn].as_mut()?;
         let path = state.hops(1 - end);
         let is_held = state.relay.is_some_and(|it| self.hosts[it].paused);
         let pipe = &mut state.pipes[1 - end];
         let has_arrived = pipe.segments.front().is_some_and(|(at, _)| *at <= self.now);
-        if !has_arrived || is_held || self.network.is_blocked(path) {
+        let is_reset = || {
+            matches!(pipe.segments.front(), Some((_, Segment::Close)))
+                && path.any(|(from, to)| self.network.rejects(from, to))
+        };
+        if !has_arrived || is_held || self.network.is_blocked(path) && !is_reset() {
             return None;
         }
         let (_, segment) = pipe.segments.pop_front()?;

@@ -64,6 +64,11 @@ impl Simulation {
                     self.network.close(from, to, until);
                 }
             }
+            Fault::Reject(links) => {
+                for (from, to) in self.each_pair(&links) {
+                    self.network.reject(from, to, until);
+                }
+            }
             Fault::Heal(links) => self.open(self.each_pair(&links)),
             Fault::Partition(groups) => self.partition(&groups, until),
             Fault::Network(links, change) => {

@@ -63,6 +63,9 @@ impl Simulation {
             return self.leave_when_drained(index, fault);
         } else if let NodeCommand::Drain = asked {
             self.checkers.drains(self.hosts[index].id);
+        } else if let NodeCommand::CreateRole(role, Some(Placement::Leader)) = asked {
+            let role = self.role_of(role);
+            self.checkers.roles_stay.on_leader.insert(role);
         } else if let NodeCommand::PausePlacement(lasts) = asked {
             self.checkers.pauses(lasts.ns());
         }
@@ -182,11 +185,12 @@ impl Simulation {
                     role,
                 })
             }
-            NodeCommand::CreateRole(role) => {
+            NodeCommand::CreateRole(role, placement) => {
                 let name = self.role_of(role);
                 let mut configured = self.hosts[index].config.roles.iter();
                 let spec = configured.find(|it| it.name == name).cloned();
-                let spec = spec.unwrap_or(RoleSpec::new(name, Placement::Voter));
+                let mut spec = spec.unwrap_or(RoleSpec::new(name, Placement::Voter));
+                spec.placement = placement.unwrap_or(spec.placement);
                 place(PlacementCommand::CreateRole(spec))
             }
             NodeCommand::DeleteRole(role) => place(PlacementCommand::DeleteRole {
@@ -233,6 +237,7 @@ impl Simulation {
             }
             NodeCommand::Drain => place(PlacementCommand::Drain { peer }),
             NodeCommand::EndDrain => place(PlacementCommand::EndDrain { peer }),
+            NodeCommand::Backup => Command::Backup { offset: 0 },
             NodeCommand::Barrier => proposal(control::Command::Barrier),
             NodeCommand::SetState(key, value) => Command::SetState {
                 key: key.clone(),

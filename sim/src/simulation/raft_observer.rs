@@ -270,7 +270,8 @@ impl Simulation {
         };
         match after {
             (epoch, Some(holder)) if epoch == Epoch(index.0) => {
-                let is_settled = *role != self.primary;
+                let is_settled =
+                    *role != self.primary && !self.checkers.roles_stay.on_leader.contains(role);
                 let leases = &self.checkers.exclusive_roles_wait;
                 let has_waited = leases.granted(self.now, role, holder, &self.beliefs_of(role));
                 if let (Ok(()), Some(old)) = (&has_waited, self.checkers.roles_stay.holder(role)) {

@@ -561,7 +561,7 @@ impl Simulation {
             let started = process.clock.when(Time::ZERO);
             let since = oldest.since.max(heal).max(started);
             let in_doubt = self.now.saturating_sub(since);
-            verify!(self: transfers_agree::in_doubt(oldest.transfer, host.id, in_doubt));
+            verify!(self: transfers_agree.in_doubt(oldest.transfer, host.id, in_doubt));
         }
     }
 

@@ -1,5 +1,7 @@
 //! The input of a step, as far as the checkers need it, and the node's state before the step.
 
+use std::time::Duration;
+
 use quorate_core::id::{Incarnation, LinkId, LogIndex, NodeId, Term, Ticket};
 use quorate_core::membership::{self, State, Update};
 use quorate_core::node::{Arrival, Event, View};
@@ -72,7 +74,7 @@ impl Simulation {
         let (input, accused) = match is_ignored {
             true => (StepInput::Other, None),
             false => (
-                step_input(host, view, sender, event),
+                step_input(host, view, sender, event, self.until_heal()),
                 accused(host.id, event),
             ),
         };
@@ -92,6 +94,12 @@ impl Simulation {
         })
     }
 
+    /// How long the faults may still last.
+    fn until_heal(&self) -> Duration {
+        let heal = self.plan.heal.unwrap_or(self.plan.end);
+        Duration::from_nanos(heal.ns().saturating_sub(self.now))
+    }
+
     /// The host at the other end of a connection, and whether the connection is a detour.
     pub(super) fn other_end(&self, index: usize, link: LinkId) -> Option<(usize, bool)> {
         let (conn, end) = self.end_of(index, link)?;
@@ -100,7 +108,13 @@ impl Simulation {
     }
 }
 
-fn step_input(host: &Host, view: View<'_>, sender: Option<NodeId>, event: &Event) -> StepInput {
+fn step_input(
+    host: &Host,
+    view: View<'_>,
+    sender: Option<NodeId>,
+    event: &Event,
+    until_heal: Duration,
+) -> StepInput {
     match event {
         Event::Received { message, .. } => {
             sender.map_or(StepInput::Other, |from| message_input(view, from, message))
@@ -109,7 +123,7 @@ fn step_input(host: &Host, view: View<'_>, sender: Option<NodeId>, event: &Event
         Event::LinkDown { link } => StepInput::Down(*link),
         Event::Command { ticket, command } if *ticket != Ticket(0) => StepInput::Asked {
             ticket: *ticket,
-            longer_ns: answered_once::longer_ns(command, &host.config),
+            longer_ns: answered_once::longer_ns(command, &host.config, until_heal),
         },
         Event::Command { .. }
         | Event::Tick
