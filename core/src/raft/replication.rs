@@ -191,7 +191,7 @@ impl SendContext<'_> {
     /// Sends one message, with entries or without.
     pub(super) fn send(&mut self, to: NodeId, progress: &mut Progress, with_entries: bool) {
         *self.round += 1;
-        if progress.next <= self.log.base()
+        if (progress.next <= self.log.base() || progress.snapshot_transfer().is_some())
             && let Some(snapshot) = self.snapshot
         {
             progress.begin_snapshot(snapshot, *self.round);

@@ -289,6 +289,28 @@ fn interrupted_snapshot_transfer_goes_on_unless_the_follower_has_lost_its_part()
     }
 }
 
+/// A backup's snapshot keeps the entries that the follower lacks, so its `next` stays in the log.
+#[test]
+fn snapshot_transfer_goes_on_after_a_late_acknowledgement_and_a_backup() {
+    let (mut raft, mut asked) = asking_about_a_snapshot();
+    receive(&mut raft, 1061, 3, append_reply(1, 1, matched(25)));
+    do_step(&mut raft, 1061, Input::TakeSnapshot);
+    let (index, state) = (LogIndex(40), Payload::from(alloc::vec![7; 2000]));
+    do_step(&mut raft, 1061, Input::Compact { index, state });
+    for _ in 0..2 {
+        let reply = SnapshotReply {
+            term: asked.term,
+            round: asked.round,
+            index: asked.part.of.index,
+            held: 0,
+        };
+        let out = receive(&mut raft, 1062, 3, Message::SnapshotReply(reply));
+        asked = out.iter().find_map(sent_part).unwrap().clone();
+    }
+    assert_eq!(asked.part.of.index, index);
+    assert!(!asked.part.bytes.is_empty());
+}
+
 /// They would all block their disks at once.
 #[test]
 fn nodes_take_snapshots_at_different_entries() {
