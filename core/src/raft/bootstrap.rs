@@ -148,8 +148,15 @@ impl Raft {
         self.bootstrap.as_ref().is_none_or(|it| it.has_vote)
     }
 
+    /// Whether the leader has confirmed that the cluster began with this log, so none was lost.
+    fn is_known_to_leader(&self) -> bool {
+        let both = self.bootstrap.as_ref().zip(self.leader);
+        // While its own log was new, it confirmed any id.
+        both.is_some_and(|(bootstrap, leader)| bootstrap.known_to.get(&leader) == Some(&None))
+    }
+
     fn needs_consent(&self) -> bool {
-        self.had_vote() && !self.rebuilds_itself
+        self.had_vote() && !self.rebuilds_itself && !self.is_known_to_leader()
     }
 
     /// Whether this node may request its demotion: a cluster runs that does not know its new log,
@@ -158,7 +165,12 @@ impl Raft {
     fn must_be_rebuilt(&self) -> bool {
         self.bootstrap.as_ref().is_none_or(|it| {
             let is_late = it.asked_with_leader >= ASKED_WITH_LEADER;
-            (it.unknown_to.is_some() || is_late) && !self.needs_consent()
+            if self.rebuilds_itself {
+                return it.unknown_to.is_some() || is_late;
+            }
+            // Only the leader's answer counts: another node may have missed a promotion.
+            let is_unknown = self.leader.is_some() && it.unknown_to == self.leader;
+            is_unknown && !it.has_vote || is_late && self.is_known_to_leader()
         })
     }
 
@@ -185,7 +197,11 @@ impl Raft {
         bootstrap.ask.set(now + self.config.election_timeout_max);
         bootstrap.asked_with_leader += u32::from(self.leader.is_some());
         let mut silent: Vec<NodeId> = self.reachable.keys().collect();
-        silent.retain(|it| !bootstrap.known_to.contains_key(it));
+        let decides = self.leader.filter(|_| !self.rebuilds_itself);
+        silent.retain(|it| match bootstrap.known_to.get(it) {
+            Some(own) => own.is_some() && decides == Some(*it),
+            None => true,
+        });
         for node in silent {
             self.ask_about_log(node);
         }

@@ -285,6 +285,50 @@ fn initial_voter_that_has_lost_its_vote_also_waits_when_rebuild_is_off() {
 }
 
 #[test]
+fn only_the_leader_can_say_that_a_later_node_needs_no_consent_when_rebuild_is_off() {
+    for leader_knows_its_vote in [true, false] {
+        let mut past = Recovered::default();
+        past.apply(Record::NewLog { id: 5 });
+        let mut raft = machine(4, past);
+        raft.rebuild_by_itself(false);
+        let reply = |has_vote| {
+            Message::NewLogReply(NewLogReply {
+                yours: None,
+                own: None,
+                has_vote,
+            })
+        };
+        // Node 2 may have missed the promotion of node 4.
+        receive(&mut raft, 10, 2, reply(false));
+        let demotion = Output::DemotionNeeded { token: 5 };
+        assert!(!receive(&mut raft, 20, 1, append(4, (0, 0), 0, &[4])).contains(&demotion));
+        let out = receive(&mut raft, 30, 1, reply(leader_knows_its_vote));
+        assert_eq!(out.contains(&demotion), !leader_knows_its_vote);
+    }
+}
+
+#[test]
+fn initial_voter_with_rebuild_off_joins_late_only_if_the_leader_knows_its_log() {
+    for is_confirmed in [true, false] {
+        let mut raft = new_node();
+        raft.rebuild_by_itself(false);
+        // While its own log is new, the later leader confirms any id.
+        receive(&mut raft, 5, 2, reply(Some(5), Some(8)));
+        if is_confirmed {
+            // A learner knows no ids of the initial logs.
+            receive(&mut raft, 10, 4, reply(None, None));
+            receive(&mut raft, 20, 2, reply(Some(5), None));
+        }
+        let joins = (1..=20).map(|secs| secs * 1000).any(|millis| {
+            let mut out = receive(&mut raft, millis, 2, append(4, (0, 0), 0, &[4]));
+            out.extend(do_step(&mut raft, millis, Input::Tick));
+            out.contains(&Output::DemotionNeeded { token: 5 })
+        });
+        assert_eq!(joins, is_confirmed);
+    }
+}
+
+#[test]
 fn learner_takes_the_initial_voters_from_the_log() {
     let mut cluster = Cluster::with_new_logs(3, 0, 87);
     cluster.connect_all();
