@@ -218,6 +218,14 @@ const TIMED: &[Timed] = &[
     (|node| node.placement.deadline(), || Work::Placement(placement::Input::Tick)),
 ];
 
+/// A write that the driver has reported as stalled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Stall {
+    first_reported: Time,
+    /// The other nodes were told.
+    is_published: bool,
+}
+
 /// The state machine of one cluster node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
@@ -266,7 +274,7 @@ pub struct Node {
     /// When the sync began that Raft waits for.
     sync_began: Option<Time>,
     /// The disk has completed no write since it was reported as stalled.
-    is_disk_stalled: bool,
+    stall: Option<Stall>,
     /// A leader's log has contradicted an entry that is committed here.
     has_diverged: bool,
 
@@ -366,7 +374,7 @@ impl Node {
             duplicate_ids: DuplicateIds::default(),
             admission: Admission::default(),
             faults: Faults::default(),
-            is_disk_stalled: false,
+            stall: None,
             has_diverged: false,
             sync_began: None,
             gate: Gate::new(last),
@@ -440,8 +448,8 @@ impl Node {
             }
             Event::Received { link, message } => self.on_received(link, message),
             Event::Persisted(lsn) => {
-                if self.is_disk_stalled {
-                    self.set_disk_stalled(false);
+                if self.stall.take().is_some_and(|it| it.is_published) {
+                    self.publish_stall(false);
                 }
                 self.gate.persisted(lsn);
                 self.measure_sync();
@@ -450,15 +458,7 @@ impl Node {
                     self.run_early();
                 }
             }
-            Event::DiskStalled => {
-                self.notify(Notice::DiskStalled);
-                // Until the record of this boot is durable, the next boot may get the same number.
-                if self.started {
-                    self.set_disk_stalled(true);
-                }
-                self.dispatch(Work::Raft(raft::Input::SlowSync(durable::STALL_TIMEOUT)));
-                self.dispatch(Work::Raft(raft::Input::DiskStalled));
-            }
+            Event::DiskStalled => self.on_disk_stalled(),
             Event::Command { ticket, command } if self.started => self.on_command(ticket, command),
             Event::Command { ticket, command } => self.early.push((ticket, command)),
         }
@@ -480,9 +480,29 @@ impl Node {
         }
     }
 
+    /// A write has not ended. Leadership, roles and sessions avoid this node from the first report
+    /// after half an election timeout: an operator whose disks are always slow raises that.
+    fn on_disk_stalled(&mut self) {
+        self.notify(Notice::DiskStalled);
+        let stall = self.stall.get_or_insert(Stall {
+            first_reported: self.now,
+            is_published: false,
+        });
+        let lasted = self.now.since(stall.first_reported) + durable::STALL_TIMEOUT;
+        let is_long = lasted >= self.config.raft.election_timeout_min / 2;
+        // Until the record of this boot is durable, the next boot may get the same number.
+        if is_long && self.started {
+            stall.is_published = true;
+            self.publish_stall(true);
+        }
+        self.dispatch(Work::Raft(raft::Input::SlowSync(durable::STALL_TIMEOUT)));
+        if is_long {
+            self.dispatch(Work::Raft(raft::Input::DiskStalled));
+        }
+    }
+
     /// Publishes whether the disk stalls, so that a leader places roles and sessions elsewhere.
-    fn set_disk_stalled(&mut self, stalls: bool) {
-        self.is_disk_stalled = stalls;
+    fn publish_stall(&mut self, stalls: bool) {
         // The write starts a timer of gossip.
         self.other_deadline = None;
         let value = stalls.then(Payload::default);

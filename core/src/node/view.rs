@@ -215,7 +215,7 @@ impl<'a> View<'a> {
     /// Whether the disk has completed no write since it was reported as stalled.
     #[must_use]
     pub fn is_disk_stalled(&self) -> bool {
-        self.node.is_disk_stalled
+        self.node.stall.is_some()
     }
 
     /// Whether, since this node started, a leader's log has contradicted an entry that is committed
