@@ -497,12 +497,16 @@ impl Node {
                 }
                 next.push(control::Input::InternalProposal(command).into());
             }
-            placement::Output::ConfirmRoles => next.push(match self.read_too_early() {
-                Some(_) => Work::Placement(placement::Input::RolesConfirmed(false)),
-                None => Work::Raft(raft::Input::Read {
-                    ticket: Ticket::LEASE,
-                }),
-            }),
+            placement::Output::ConfirmRoles => {
+                let limit = self.placement.renewal_max(self.me, self.control.state());
+                self.raft.set_renewal_max(limit);
+                next.push(match self.read_too_early() {
+                    Some(_) => Work::Placement(placement::Input::RolesConfirmed(false)),
+                    None => Work::Raft(raft::Input::Read {
+                        ticket: Ticket::LEASE,
+                    }),
+                });
+            }
             placement::Output::AnnounceLease(lease) => {
                 let peer = self.me;
                 let set = control::PlacementCommand::SetLease { peer, lease };

@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::id::NodeId;
 use crate::time::{Deadline, Time, Timer, Wake};
 
-/// A holder that got no answer asks again after this long.
+/// A holder that got no answer asks again after this long, or sooner with a short lease.
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// One lease covers all roles of this node.
@@ -46,7 +46,12 @@ impl Lease {
     /// Until when this node may act, if the log gives it a lease of `logged` (I2).
     pub(super) fn end(&self, logged: Duration) -> Option<Time> {
         let begun = self.confirmed.filter(|_| self.length <= logged)?;
-        Some(begun + (self.length - self.length / 10))
+        Some(begun + self.usable())
+    }
+
+    /// The part of the lease in which this node may act.
+    pub(super) fn usable(&self) -> Duration {
+        self.length - self.length / 10
     }
 
     pub(super) fn deadline(&self) -> Option<Deadline> {
@@ -57,7 +62,7 @@ impl Lease {
     /// The pending read has ended: the leader confirmed it, or could not be reached.
     pub(super) fn on_answer(&mut self, now: Time, is_confirmed: bool) {
         let asked = self.asked.take();
-        self.renew.set(now + AGAIN);
+        self.renew.set(now + AGAIN.min(self.length / 16));
         if let Some(asked) = asked.filter(|_| is_confirmed) {
             self.confirmed = Some(asked);
             // After a late answer, renew at once: little of the lease is left.

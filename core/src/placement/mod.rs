@@ -298,6 +298,15 @@ impl Placer {
         self.lease.end(state.placement().lease_of(me))
     }
 
+    /// How long a renewal may take, if this node holds an exclusive role. Two in a row must fit
+    /// into the lease. Otherwise the node would keep a role that it cannot serve.
+    pub(crate) fn renewal_max(&self, me: Peer, state: &State) -> Option<Duration> {
+        let specs = self.configured.iter().chain(&state.placement().roles);
+        let mut exclusive = specs.filter(|it| it.exclusive);
+        let holds = exclusive.any(|it| state.role_or_absent(&it.name).holder == Some(me));
+        holds.then(|| self.lease.usable() / 2)
+    }
+
     /// Whether this node declared `member` dead while it may have been cut off itself, and the
     /// member still has time to refute that.
     pub(crate) fn doubts_death(&self, now: Time, member: &Member) -> bool {

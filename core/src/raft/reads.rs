@@ -401,7 +401,7 @@ impl PendingRead {
 /// * F3. After a renewal that timed out, a node renews again only when a `RenewalTest` has
 ///   completed in time. The leader treats each request for a renewal as granted. So a node whose
 ///   answers or entries all come too late would otherwise keep an exclusive role that it cannot
-///   serve.
+///   serve. For such a role, a renewal also times out if it is too slow to keep the lease.
 /// * F4. A confirmed read of the host keeps waiting while entries or a snapshot are in flight, up
 ///   to `wait_max`. A new read would get a later index, so at a steady lag none would succeed.
 ///
@@ -417,6 +417,8 @@ pub(super) struct PendingReads {
     is_late: bool,
     /// How long a read may wait behind a backlog (F4).
     wait_max: Duration,
+    /// How long a renewal may take, if the lease limits that (F3).
+    renewal_max: Option<Duration>,
 }
 
 impl PendingReads {
@@ -434,6 +436,11 @@ impl Raft {
         self.pending_reads.wait_max = wait;
     }
 
+    /// Times out a renewal of the lease after this long at the latest (F3).
+    pub(crate) fn set_renewal_max(&mut self, time: Option<Duration>) {
+        self.pending_reads.renewal_max = time;
+    }
+
     fn ask_leader(&mut self, now: Time, leader: NodeId, ticket: Ticket) {
         if self.pending_reads.open.len() >= READS_MAX && ticket != Ticket::LEASE {
             let why = Unconfirmed::TooManyReads;
@@ -448,16 +455,21 @@ impl Raft {
             Ticket::LEASE => ReadPurpose::Renewal,
             _ => ReadPurpose::Read,
         };
+        let timeout = self.config.election_timeout_max * READ_TIMEOUT_FACTOR;
+        let renewal_max = pending_reads
+            .renewal_max
+            .filter(|_| ticket == Ticket::LEASE);
         let read = PendingRead {
             ticket,
             number: pending_reads.last,
             came: now,
-            due: now + self.config.election_timeout_max * READ_TIMEOUT_FACTOR,
+            due: now + renewal_max.map_or(timeout, |it| it.min(timeout)),
             is_behind_backlog: false,
             purpose,
             index: None,
         };
-        pending_reads.open.push_back(read);
+        let place = pending_reads.open.partition_point(|it| it.due <= read.due);
+        pending_reads.open.insert(place, read);
         self.stats.reads_by_leader += 1;
         self.send(leader, read.request(boot));
     }

@@ -498,9 +498,9 @@ impl<S: Runtime> HeldRole<S> {
     /// `margin` away, so that work has that long to stop. The node still holds the role then, and
     /// keeps it if it reaches a majority in time. Dropping the future changes nothing.
     ///
-    /// Keep `margin` below three quarters of `control.role_lease`, less two round trips. With more,
-    /// this returns between two renewals of a healthy node. To outlast the loss of the leader, also
-    /// subtract twice `raft.election_timeout_max`.
+    /// Keep `margin` below three quarters of `control.role_lease`, less four round trips. With
+    /// more, this returns between two renewals of a healthy node. To outlast the loss of the
+    /// leader, also subtract twice `raft.election_timeout_max`.
     pub async fn lost_within(&self, margin: Duration) {
         let manager = &self.role.manager;
         let Ok(running) = manager.running() else {

@@ -299,6 +299,18 @@ fn node_whose_renewal_got_no_answer_renews_again_only_after_one_in_time() {
 }
 
 #[test]
+fn renewal_that_is_too_slow_for_a_short_lease_times_out_before_an_older_read() {
+    let (mut raft, lease) = (following(1), Ticket::LEASE.0);
+    raft.set_renewal_max(Some(Duration::from_millis(450)));
+    ask(&mut raft, 15, 7);
+    assert_eq!(ask(&mut raft, 20, lease).purpose, Renewal);
+    receive(&mut raft, 460, LEADER, append(1, (1, 1), 1, &[]));
+    let out = answers(do_step(&mut raft, 470, Input::Tick));
+    assert_eq!(out, [refused(lease, Unconfirmed::Late)]);
+    assert_eq!(ask(&mut raft, 470, lease).purpose, RenewalTest);
+}
+
+#[test]
 fn leader_counts_only_renewals_for_a_lease() {
     let mut raft = super::helpers::leading_connected();
     for (from, purpose) in [(2, Renewal), (3, Read), (3, RenewalTest)] {
