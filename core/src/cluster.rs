@@ -46,6 +46,8 @@ pub struct Cluster<'a> {
     pub is_leading: bool,
     /// This node, or the leader that it follows, has a majority behind it.
     pub has_quorum: bool,
+    /// This node's contact with a majority, if it leads.
+    pub majority: Option<raft::Majority>,
     /// The current voter configuration.
     pub voters: &'a Voters,
     /// The voters that the leader does not replicate to, because they do not answer or lack the
@@ -88,6 +90,7 @@ impl<'a> Cluster<'a> {
             is_by_transfer: raft.is_term_by_transfer(),
             is_leading: is_leader && raft.term_at(state.applied()) == Some(soft_state.term),
             has_quorum: raft.has_quorum(now),
+            majority: raft.majority(now),
             voters: raft.voters(),
             behind,
             lease_requests: raft.last_renewals(),
@@ -234,6 +237,7 @@ pub(crate) mod testing {
                 is_by_transfer: false,
                 is_leading: self.is_leading,
                 has_quorum: true,
+                majority: None,
                 voters: &self.voters,
                 behind: self.behind.clone(),
                 lease_requests: Some(&self.lease_requests),

@@ -302,6 +302,8 @@ impl Node {
                 self.notify(Notice::Member(event.clone()));
                 if let membership::MemberEvent::Joined(member) = &event {
                     self.on_added(member);
+                } else if let membership::MemberEvent::Died { .. } = event {
+                    self.placement.on_death(self.now);
                 }
                 next.push(Work::MemberEvent(event));
             }

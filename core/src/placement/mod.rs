@@ -278,7 +278,9 @@ impl Placer {
             out,
             deadline: self.resume.deadline(Wake::Placement),
         };
-        if is_paused {
+        if let Some(at) = self.outage.awaits_majority(now, cluster) {
+            review.again_at(at);
+        } else if is_paused {
             // Nodes may only look dead now, and a rolling restart would take one more away. But
             // sessions that have lost a copy need another before the next node restarts.
             self.sessions.review(review);
@@ -343,6 +345,12 @@ impl Placer {
     /// it shows in the [`Cluster`], Raft has forgotten that moment.
     pub fn on_leader_contact(&mut self, at: Time) {
         self.timeline.on_leader_contact(at);
+    }
+
+    /// Records that a member was declared dead. The [`Cluster`] shows that before [`Input::Died`]
+    /// arrives, and no review must act on it unchecked.
+    pub fn on_death(&mut self, now: Time) {
+        self.outage.last_death = now;
     }
 
     fn report_failover(&mut self, now: Time, cluster: &Cluster<'_>, out: &mut Vec<Output>) {

@@ -6,8 +6,15 @@
 //!
 //! A death in the first second without a leader is believed: that is the crash that caused the
 //! election, and its failover must not wait.
+//!
+//! A node may also be cut off although it knows a leader: long election timeouts outlast a
+//! suspicion, and a firewall that refuses dials causes deaths at once. What a leader appends then
+//! can commit after the heal. So after a death, a leader places nothing until a majority has
+//! answered it. And a node doubts all deaths, however early, if it loses the majority: a leader by
+//! a second of silence, any other node by suspicions and deaths.
 
 use alloc::collections::BTreeSet;
+use core::mem;
 use core::time::Duration;
 
 use super::{Input, NEW_LEADER_GRACE};
@@ -20,11 +27,19 @@ use crate::time::Time;
 /// declaring a silent member dead takes more.
 const LONG: Duration = Duration::from_secs(1);
 
+/// No input reports that a majority has answered, so a leader looks again within these bounds.
+const POLL_MIN: Duration = Duration::from_millis(1);
+const POLL_MAX: Duration = Duration::from_millis(100);
+
 /// The current or last time without a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Outage {
     /// Since when this node knows no leader.
     since: Option<Time>,
+    /// This node has lost the majority of the voters.
+    is_cut_off: bool,
+    /// When this node last declared a member dead.
+    pub(super) last_death: Time,
     /// The nodes whose latest death was declared during a long outage.
     doubted: BTreeSet<NodeId>,
     /// Until when they may refute that.
@@ -37,11 +52,18 @@ impl Outage {
     /// Records whether there is a leader, and which nodes die while there is none.
     pub(super) fn observe(&mut self, now: Time, input: Input, cluster: &Cluster<'_>) {
         self.started.get_or_insert(now);
-        let is_long = self.since.is_some_and(|since| now.since(since) >= LONG);
+        let was_cut_off = mem::replace(&mut self.is_cut_off, has_lost_majority(cluster));
+        let is_leaderless = self.since.is_some_and(|since| now.since(since) >= LONG);
+        let is_long = is_leaderless || was_cut_off || self.is_cut_off;
         if is_long {
             self.grace_end = now + NEW_LEADER_GRACE;
         } else if now >= self.grace_end {
             self.doubted.clear();
+        }
+        if self.is_cut_off && !was_cut_off {
+            let members = cluster.membership.members();
+            let dead = members.filter(|it| it.state == State::Dead);
+            self.doubted.extend(dead.map(|it| it.node));
         }
         if let Input::Died(node) = input {
             match is_long {
@@ -50,6 +72,18 @@ impl Outage {
             };
         }
         self.since = cluster.leader.is_none().then(|| self.since.unwrap_or(now));
+    }
+
+    /// If this leader may be cut off, and must place nothing: when to look again.
+    pub(super) fn awaits_majority(&self, now: Time, cluster: &Cluster<'_>) -> Option<Time> {
+        let is_unconfirmed = cluster.majority?.answered < self.last_death;
+        let pause = (now.since(self.last_death) / 2).clamp(POLL_MIN, POLL_MAX);
+        (is_unconfirmed || self.is_cut_off).then(|| now + pause)
+    }
+
+    /// Until when the dead may refute their deaths after the last outage.
+    pub(super) fn end_of_grace(&self) -> Time {
+        self.grace_end
     }
 
     /// Whether this node has started or had an outage so lately that it may lack what others have
@@ -72,4 +106,13 @@ impl Outage {
         let is_in_doubt = member.state == State::Dead && self.doubted.contains(&member.node);
         is_in_doubt.then_some(self.grace_end)
     }
+}
+
+fn has_lost_majority(cluster: &Cluster<'_>) -> bool {
+    if cluster.leader == Some(cluster.me.node) {
+        return cluster.majority.is_some_and(|it| it.overdue >= LONG);
+    }
+    let state_of = |node| cluster.membership.member(node).map(|it| it.state);
+    let is_present = |node| !matches!(state_of(node), Some(State::Suspect | State::Dead));
+    !cluster.voters.reached(is_present)
 }

@@ -14,8 +14,9 @@
 //!   No target is named while a replica's disk stalls: that replica would miss the new epoch.
 //! * I2: an owner that the leader does not know may be alive: a leader that has just started knows
 //!   no members yet. So it counts as gone only after [`NEW_LEADER_GRACE`].
-//! * I3: a new leader may have declared nodes dead while it was cut off itself. So for the same
-//!   time it leaves a bucket alone whose only copies are on dead nodes: elsewhere it starts empty.
+//! * I3: a leader may have declared nodes dead while it was cut off itself. So for the same time
+//!   after its election or an outage, it leaves a bucket alone whose only copies are on dead nodes:
+//!   elsewhere it starts empty.
 //!   It also waits for an owner whose death is in doubt (see `outage`): the backup may lack copies.
 //!   If the owner is suspected, it waits for a backup whose death is in doubt.
 //! * I4: a node that does not follow the log gets a bucket only if no other node can. As a backup
@@ -77,7 +78,7 @@ impl SessionPlacement {
         {
             return review.again_at(at + RETRY);
         }
-        let grace_end = review.leading + NEW_LEADER_GRACE;
+        let grace_end = (review.leading + NEW_LEADER_GRACE).max(review.outage.end_of_grace());
         // A member known only by gossip may not exist, so it gets no buckets unless it has some.
         let holders = BTreeSet::from_iter(buckets.holders().keys().map(|it| it.node));
         let is_real = |it: &Member| it.state.is_live() && !cluster.membership.is_hearsay(it.node);

@@ -403,6 +403,15 @@ pub struct SoftState {
     pub leader: Option<NodeId>,
 }
 
+/// A leader's contact with a majority of the voters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Majority {
+    /// When a majority last answered.
+    pub answered: Time,
+    /// How long its answer to the next heartbeat is overdue.
+    pub overdue: Duration,
+}
+
 /// The Raft state machine of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Raft {
@@ -771,6 +780,19 @@ impl Raft {
         };
         self.leader.is_some()
             && last_contact.is_some_and(|last_contact| now.since(last_contact) < timeout)
+    }
+
+    /// What this node knows of its majority, if it leads.
+    pub(crate) fn majority(&self, now: Time) -> Option<Majority> {
+        let RaftState::Leader(state) = &self.state else {
+            return None;
+        };
+        // A voter that waits for its disk is reachable, too.
+        let last_answer = |it: &progress::Progress| it.last_contact.max(it.syncing_at);
+        let answered = state.reached(&self.voters, (self.me, Some(now)), last_answer);
+        let answered = answered.unwrap_or(Time::ZERO);
+        let overdue = now.since(answered + self.config.heartbeat_interval);
+        Some(Majority { answered, overdue })
     }
 
     /// Counters so far.

@@ -72,7 +72,7 @@ pub(super) struct LeaderState {
     pub(super) followers: IdMap<NodeId, Progress>,
     /// Reads that wait to be confirmed, in the order they came.
     pub(super) reads: VecDeque<Read>,
-    /// Due at once while some of these reads still need a heartbeat to a majority.
+    /// Due at once while some of these reads, or a failover, need a heartbeat to a majority.
     pub(super) read_check: Timer,
     /// When each other node last asked to renew its lease; includes nodes that are gone.
     pub(super) last_renewals: BTreeMap<NodeId, Time>,
@@ -754,6 +754,10 @@ impl Raft {
             self.leaving.remove(&node);
         }
         if let RaftState::Leader(state) = &mut self.state {
+            if dead {
+                // The failover waits for proof that it is not this node that is cut off.
+                state.read_check.set(now);
+            }
             // The leader forgets a dead learner, and probes any other follower from now on.
             if dead && !self.voters.contains(node) {
                 state.followers.remove(&node);
