@@ -65,8 +65,8 @@ pub(super) struct Prober {
     /// probe order.
     was_urgent: bool,
     early_allowed_at: Time,
-    /// The boots whose machines refuse connections, each for one probe period.
-    refused: BTreeMap<Peer, Time>,
+    /// The boots whose machines refuse connections, each for one probe period or until it refutes.
+    refused: BTreeMap<Peer, (Time, Incarnation)>,
 }
 
 impl Prober {
@@ -274,16 +274,21 @@ impl Membership {
         } else if is_new && prober.urgent.len() < URGENT_MAX {
             prober.urgent.insert(node);
         }
-        prober.refused.retain(|_, until| now < *until);
-        let until = now + self.config.probe_interval;
-        prober.refused.entry(known.peer()).or_insert(until);
+        prober.refused.retain(|_, (until, _)| now < *until);
+        if is_new {
+            let until = now + self.config.probe_interval;
+            prober
+                .refused
+                .insert(known.peer(), (until, known.incarnation));
+        }
     }
 
     /// Whether the machine of a member has just refused a connection.
     fn is_refused(&self, now: Time, node: NodeId) -> bool {
-        let known = self.table.known(node).map(|it| it.peer());
-        let until = known.and_then(|peer| self.prober.refused.get(&peer));
-        until.is_some_and(|until| now < *until)
+        self.table.known(node).is_some_and(|known| {
+            let refused = self.prober.refused.get(&known.peer());
+            refused.is_some_and(|&(until, of)| now < until && of == known.incarnation)
+        })
     }
 
     /// The direct probe has timed out: sends indirect probes through relays.

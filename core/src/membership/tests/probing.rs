@@ -287,6 +287,27 @@ fn refused_member_is_dead_when_no_relay_reaches_it_either() {
     assert_eq!(again, [], "one probe a period");
 }
 
+/// The firewall that refused the dial may have opened since.
+#[test]
+fn refusal_says_nothing_of_a_member_that_has_refuted_since() {
+    let (mut machine, now) = (knowing(&[2, 3, 4]), Time::from_millis(100));
+    step(&mut machine, now, Input::Refused { node: NodeId(3) });
+    let nacks_at_once = |machine: &mut Membership| {
+        let request = PingReq {
+            probe: 7,
+            target: NodeId(3),
+            updates: Vec::new(),
+        };
+        let out = sent(&step(machine, now, received(2, Message::PingReq(request))));
+        out.contains(&(2, Message::Nack(Nack { probe: 7 })))
+    };
+    assert!(nacks_at_once(&mut machine));
+    let mut refutation = update(3, 1, State::Alive);
+    refutation.incarnation.0 += 1;
+    step(&mut machine, now, gossip(4, alloc::vec![refutation]));
+    assert!(!nacks_at_once(&mut machine));
+}
+
 fn indirect_probe((to, message): &(u64, Message)) -> Option<(u64, u64)> {
     let Message::PingReq(request) = message else {
         return None;
