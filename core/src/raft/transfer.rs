@@ -390,7 +390,7 @@ impl Raft {
     /// How much longer than others this node waits before it campaigns (W1).
     pub(super) fn election_delay(&self) -> Duration {
         let delay = self.config.election_priority_delay;
-        match self.should_not_lead() {
+        match self.should_not_lead() && !self.voters.is_only(self.me) {
             true => delay + self.config.election_timeout_max * LAST_RESORT,
             false => delay,
         }
