@@ -2,6 +2,7 @@
 
 use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::process::Command;
 
 use quorate_core::health::PartitionStatus;
@@ -514,6 +515,100 @@ fn leader_stays_with_slow_disks_and_rare_writes() {
         assert!(report.is_ok(), "{faults}: {report:?}");
         assert!(report.totals.terms <= 2, "{faults}: it was elected again");
     }
+}
+
+fn assert_holds(text: &str, seeds: RangeInclusive<u64>) {
+    for seed in seeds {
+        let scenario = Scenario::parse("the test", text).expect("a scenario");
+        let plan = scenario.plan(seed).expect("a plan");
+        let report = des::run(&plan, Options::default());
+        assert!(report.is_ok(), "seed {seed}: {report:?}");
+    }
+}
+
+/// Most syncs count as stalls, and no heartbeat shows that the other disks are as slow.
+#[test]
+fn cluster_with_slow_disks_and_long_timeouts_keeps_its_leader_and_can_be_restarted() {
+    let slow = "nodes 3\ndisk sync 450ms..750ms\nconfig raft.heartbeat_interval 1s\n\
+                config raft.election_timeout_min 3s\nconfig raft.election_timeout_max 6s\n\
+                config control.role_lease 10s\n";
+    assert_holds(&format!("{slow}expect leaders <= 2\nend at 60s"), 1..=2);
+    let restart = "at 30s rolling restart timeout 60s\nexpect rolling restarts 1\nend at 150s";
+    assert_holds(&format!("{slow}{restart}"), 1..=2);
+}
+
+/// The leader outlasts the deaths of three healthy voters, and its entries commit after the heal.
+#[test]
+fn leader_that_is_cut_off_under_long_timeouts_loses_no_sessions() {
+    let text = "nodes 12\nvoters 5\nconfig voter_management.target 0\nsessions 300 every 1s\n\
+                config raft.election_timeout_min 1s\nconfig raft.election_timeout_max 6s\n\
+                at 15s transfer leadership to n1\nat 40s isolate n3 for 10s\n\
+                at 40s isolate n4 n5 for 11s\nexpect sessions lost 0\nend at 60s";
+    assert_holds(text, 1..=2);
+}
+
+/// Refused dials make running nodes dead within milliseconds, before any node misses the leader.
+#[test]
+fn outage_in_which_firewalls_reject_loses_no_sessions() {
+    let text = "nodes 5\nsessions 100 every 1s\nat 15s transfer leadership to n1\n\
+                at 30s reject n1 n2 <-> n3 n4 n5 ; n3 <-> n4 n5 ; reset n3 n4 n5 <-> all\n\
+                expect dead n5 on n1 within 1s\nat 33s heal\nexpect sessions lost 0\nend at 40s";
+    assert_holds(text, 1..=5);
+}
+
+/// The holders that a role gets from a second on.
+fn holders_from(second: u64, name: &str, text: &str) -> BTreeSet<u64> {
+    let holders = notices(text).into_iter().filter_map(|it| match it {
+        (at, Notice::RoleChanged { role, holder, .. }) if at >= second && role.as_str() == name => {
+            holder
+        }
+        _ => None,
+    });
+    holders.map(|it| it.node.0).collect()
+}
+
+/// n1 declares the holder dead while it still leads, and has the longest log after the heal.
+#[test]
+fn leader_that_firewalls_have_just_cut_off_moves_no_role() {
+    for seed in 1..=8 {
+        let text = format!(
+            "seed {seed}\nnodes 5\nat 5s transfer leadership to n1\n\
+             at 6s ask n1 grant archive to n3\n\
+             at 10s reject n1 n2 <-> n3 n4 n5 ; n3 <-> n4 n5 ; reset n3 n4 n5 <-> all\n\
+             at 13s heal n1 n2 <-> n3\nat 14s heal\nend at 20s"
+        );
+        assert_eq!(holders_from(10, "archive", &text), [].into(), "{seed}");
+    }
+}
+
+/// n5 is declared dead before the leader is missed, and returns 3 s after the election.
+#[test]
+fn voter_keeps_its_vote_after_an_outage_in_which_firewalls_reject() {
+    let text = "nodes 7\nvoters 5\nconfig raft.election_priority_delay 2s on n3\n\
+                at 10s transfer leadership to n1\n\
+                at 20s reject n1 n2 n6 n7 <-> n3 n4 n5 ; n3 <-> n4 n5 ; reset n3 n4 n5 <-> all\n\
+                at 35s heal n1 n2 n6 n7 <-> n3\nat 38s heal\n\
+                at 50s remove voter n5\nexpect answered\nend at 55s";
+    assert_holds(text, 1..=2);
+}
+
+/// Each renewal takes 0.6 s, so the lease ends between any two of them.
+#[test]
+fn exclusive_role_leaves_a_holder_that_is_too_far_for_its_lease() {
+    let text = "nodes 3\nconfig control.role_lease 1s\nat 2s transfer leadership to n1\n\
+                at 3s ask n2 set-state role/device \"9 1\"\nat 5s ask n1 release device\n\
+                at 8s ask n2 delete-state role/device\nat 10s delay n2 <-> all 300ms\nend at 20s";
+    assert_eq!(holders_from(5, "device", text).len(), 2);
+    assert!(!holders_from(10, "device", text).contains(&2));
+}
+
+/// The other voter leaves at the same time, so no transfer comes first.
+#[test]
+fn only_voter_does_not_wait_for_others_to_campaign_while_it_leaves() {
+    let text = "nodes 2\nconfig voter_management.target 0\nconfig raft.election_timeout_max 2s\n\
+                at 5s transfer leadership to n2\nat 10s leave n2 n1\n\
+                expect gone n1 within 1s\nend at 20s";
+    assert_holds(text, 1..=1);
 }
 
 #[test]
