@@ -56,7 +56,8 @@ const TIMEOUT: Duration = RETRY_MIN.saturating_add(ATTEMPT_TIMEOUT);
 /// At most this many nodes are asked for a reply that others have forgotten.
 const FORGOTTEN_MAX: u32 = 5;
 /// Questions fail after this many attempts that a node has left unanswered: one of the answers is
-/// probably too long for a message, or takes longer than an attempt may.
+/// probably too long for a message, or takes longer than an attempt may. Commands fail
+/// after as many in a row, once [`RETRY_MIN`] has passed.
 const UNANSWERED_MAX: u32 = 3;
 /// A short batch of commands waits this long for the end of a long one, so that it can join the
 /// next request. Alone it would cost the nodes as much as the long one: a sync and its messages.
@@ -464,7 +465,9 @@ impl<S: Runtime> Requests<S> {
                 let unanswered = parts(&data).skip(answered).zip(callers.drain(answered..));
                 self.lock().waiting.put_back(&conditions, unanswered);
             }
-            let may_pass = |it: &Error| may_pass_in_halves(it) || self.is_unanswered_question(it);
+            let may_pass = |it: &Error| {
+                may_pass_in_halves(it) || !self.is_write && matches!(it, Error::Unanswered { .. })
+            };
             if replies.as_ref().is_err_and(may_pass) && callers.len() > 1 {
                 self.lock()
                     .waiting
@@ -542,8 +545,16 @@ impl<S: Runtime> Requests<S> {
             let is_forgotten = matches!(error, Error::ReplyForgotten { .. });
             forgotten += u32::from(is_forgotten);
             let is_too_slow = limit == RETRY_MIN && matches!(error, Error::Timeout { .. });
-            unanswered +=
-                u32::from(self.is_unanswered_question(&error) || is_too_slow && !self.is_write);
+            let is_old = runtime.now() >= start + RETRY_MIN;
+            let is_unanswered = matches!(error, Error::Unanswered { .. });
+            unanswered = match self.is_write {
+                // A node that stops leaves a request unanswered, too.
+                true => (unanswered + 1) * u32::from(is_unanswered && is_old),
+                false => unanswered + u32::from(is_unanswered || is_too_slow),
+            };
+            if unanswered == UNANSWERED_MAX && self.is_write {
+                return Err(Error::Refused(Refusal::Unknown));
+            }
             if forgotten == FORGOTTEN_MAX || unanswered == UNANSWERED_MAX {
                 return Err(error);
             }
@@ -555,7 +566,6 @@ impl<S: Runtime> Requests<S> {
                 error,
                 Error::Refused(Refusal::Busy) | Error::PeerBusy { .. }
             );
-            let is_old = runtime.now() >= start + RETRY_MIN;
             // A last attempt that the deadline cuts short would replace this error by a timeout.
             let needed = match is_not_served || is_busy && !is_sent {
                 true => ATTEMPT_TIMEOUT,
@@ -594,10 +604,6 @@ impl<S: Runtime> Requests<S> {
                 self.access.leave(client, is_useless, is_late);
             }
         }
-    }
-
-    fn is_unanswered_question(&self, error: &Error) -> bool {
-        !self.is_write && matches!(error, Error::Unanswered { .. })
     }
 
     /// Returns `Ok` with the final result of a request, or `Err` with the reason to retry.

@@ -2177,6 +2177,37 @@ async fn question_whose_answer_is_too_long_fails_alone() {
 }
 
 #[tokio::test]
+async fn command_whose_reply_is_too_long_takes_effect_once_and_ends_despite_a_long_timeout() {
+    /// Counts its commands. Ten seconds pass at the client during each.
+    #[derive(Default, Serialize, Deserialize)]
+    struct Verbose(u64);
+    impl StateMachine for Verbose {
+        type Command = ();
+        type Reply = String;
+
+        fn apply(&mut self, _: Entry<()>) -> String {
+            skip(Duration::from_secs(10));
+            self.0 += 1;
+            "x".repeat(100_000)
+        }
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let builder = cluster.node::<TokioRuntime>(1, 1);
+    let builder = builder.configure(|it| it.transport.message_bytes_max = 64 << 10);
+    let node = builder.build().await.expect("a node");
+    node.start().await.expect("it starts");
+    let state = node.replicated::<Verbose>("c").await.expect("it runs");
+    leader(&node).await;
+    let address = node.local_addr().expect("it listens");
+    let remote = remote_with_test_clock::<Verbose>(&cluster, address).await;
+    let remote = remote.within(Duration::MAX);
+    let ended = with_timeout(&runtime, "its end", remote.apply(())).await;
+    assert_eq!(ended, Err(Refusal::Unknown.into()));
+    assert_eq!(state.within(TIMEOUT).read(|it| it.0).await, Ok(1));
+}
+
+#[tokio::test]
 async fn node_without_a_quorum_begins_no_backup() {
     let directory = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(directory.path());
