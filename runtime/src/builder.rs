@@ -16,12 +16,12 @@ use rustls::crypto::CryptoProvider;
 use crate::config::{self, CONFIG_FILE, FromFile, HttpConfig};
 use crate::discovery::known_members;
 use crate::discovery::sources::{self, Discovery, Resolver};
-use crate::disk::{Disk, FileDisk};
+use crate::disk::{self, Disk, FileDisk};
 use crate::error::StartError;
 use crate::handle::{ClusterNetworkManager, Setup};
 use crate::holder::Holder;
 use crate::identity::{Identity, IdentityError};
-use crate::last_boot::{self, LastBoot};
+use crate::last_boot;
 use crate::link::external::{Authorizer, Operation};
 use crate::participant::{AnyParticipant, Participant};
 use crate::recorder::Recording;
@@ -382,7 +382,7 @@ impl<S: Runtime> Builder<S> {
         };
         let log = self.disk;
         let file = log.is_none().then(|| last_boot::file_of(&home, name.node));
-        let last_boot = LastBoot::read(&self.runtime, file).await;
+        let last_boot = disk::last_boot(&self.runtime, file).await?;
         let log = log.unwrap_or_else(|| Box::new(FileDisk::new(self.runtime, data)));
         let mut config = read.1.config;
         for adjust in self.adjustments {

@@ -207,6 +207,18 @@ pub(crate) fn boot_by_clock() -> u64 {
     boot.filter(|boot| *boot < CLOCK_BOOT_MAX).unwrap_or(0)
 }
 
+/// Reads the file with the node's last boot, if it keeps one.
+pub(crate) async fn last_boot<S: Runtime>(
+    runtime: &S,
+    file: Option<PathBuf>,
+) -> Result<LastBoot, DiskError> {
+    let Some(file) = file else {
+        return Ok(LastBoot::default());
+    };
+    let read = LastBoot::read(runtime, file.clone()).await;
+    read.map_err(|error| DiskError::Io { file, error })
+}
+
 /// Loads, validates and replays the log of the node `ours` without changing it.
 pub(crate) async fn read(disk: &mut dyn Disk, ours: &Name) -> Result<Loaded, DiskError> {
     let all = load(disk).await?;

@@ -32,6 +32,18 @@ pub(crate) fn write(
     private::replace(file, &format!("{boot} {id} {generation}\n"))
 }
 
+/// Whether the error is that of a missing file, or of a home that is missing or not ours to use.
+pub(crate) fn is_home_unusable(error: &io::Error) -> bool {
+    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};
+    [
+        NotFound,
+        NotADirectory,
+        PermissionDenied,
+        ReadOnlyFilesystem,
+    ]
+    .contains(&error.kind())
+}
+
 /// The content of the file. The default stands for a missing one.
 #[derive(Default)]
 pub(crate) struct LastBoot {
@@ -43,19 +55,21 @@ pub(crate) struct LastBoot {
 }
 
 impl LastBoot {
-    pub(crate) async fn read<S: Runtime>(runtime: &S, file: Option<PathBuf>) -> LastBoot {
-        let Some(file) = file else {
-            return LastBoot::default();
+    /// Fails if the file may exist, and another attempt could read it.
+    pub(crate) async fn read<S: Runtime>(runtime: &S, file: PathBuf) -> io::Result<LastBoot> {
+        let path = file.clone();
+        let bytes = match runtime.blocking(|| std::fs::read(path)).await.flatten() {
+            Ok(bytes) => bytes,
+            Err(error) if is_home_unusable(&error) => Vec::new(),
+            Err(error) => return Err(error),
         };
-        let read = || {
-            let text = std::fs::read_to_string(&file).ok()?;
-            let (boot, origin) = text.trim_end().split_once(' ')?;
+        let parse = || {
+            let (boot, origin) = str::from_utf8(&bytes).ok()?.trim_end().split_once(' ')?;
             let boot = boot.parse().ok().filter(|it| *it < CLOCK_BOOT_MAX)?;
             let origin = origin.to_owned();
             Some(LastBoot { file, boot, origin })
         };
-        let read = runtime.blocking(read).await;
-        read.ok().flatten().unwrap_or_default()
+        Ok(parse().unwrap_or_default())
     }
 
     /// Whether the node has voted with a newer log than this one. That includes an earlier rebuild,

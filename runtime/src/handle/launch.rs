@@ -23,7 +23,7 @@ use crate::disk::{self, DiskError};
 use crate::driver::{Driver, DriverParts};
 use crate::error::StartError;
 use crate::http::HttpListeners;
-use crate::last_boot::{self, LastBoot};
+use crate::last_boot;
 use crate::mailbox::MAILBOX;
 use crate::node_context::{NodeContext, NodeContextParts};
 use crate::recorder;
@@ -115,7 +115,8 @@ impl<S: Runtime> ClusterNetworkManager<S> {
                 return Err(error.into());
             }
         };
-        let last_boot = LastBoot::read(runtime, setup.last_boot.clone()).await;
+        let last_boot = disk::last_boot(runtime, setup.last_boot.clone()).await;
+        let last_boot = last_boot.inspect_err(|_| setup.disk.release())?;
         if last_boot.outdates(&loaded.durable) {
             setup.disk.release();
             let file = last_boot.file;
@@ -264,8 +265,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     }
 }
 
-/// Writes the boot to `file` once this node votes.
+/// Writes the boot to `file` once this node votes. If that fails, it tries for ten minutes.
 async fn save_boot_when_voter<S: Runtime>(context: Arc<NodeContext<S>>, file: PathBuf, boot: u64) {
+    const AGAIN: Duration = Duration::from_secs(1);
     let mut events = context.event_bus.subscribe();
     let origin = loop {
         let view = context.published.view();
@@ -278,9 +280,7 @@ async fn save_boot_when_voter<S: Runtime>(context: Arc<NodeContext<S>>, file: Pa
             break (id, generation);
         }
         // No event reports that the origin is known.
-        let next = context
-            .runtime
-            .within(Duration::from_secs(1), events.next());
+        let next = context.runtime.within(AGAIN, events.next());
         if matches!(
             context.tasks.until_stopped(next).await,
             None | Some(Some(None))
@@ -288,10 +288,16 @@ async fn save_boot_when_voter<S: Runtime>(context: Arc<NodeContext<S>>, file: Pa
             return;
         }
     };
-    let write = move || last_boot::write(&file, boot, origin);
-    if let Err(error) = context.runtime.blocking(write).await.flatten() {
-        // A home may be missing or read-only.
+    for _attempt in 0..600 {
+        let file = file.clone();
+        let write = move || last_boot::write(&file, boot, origin);
+        let Err(error) = context.runtime.blocking(write).await.flatten() else {
+            return;
+        };
         tracing::debug!(%error, "cannot save the boot in the home directory");
+        if last_boot::is_home_unusable(&error) || !context.tasks.pause(AGAIN).await {
+            return;
+        }
     }
 }
 

@@ -267,6 +267,15 @@ async fn log_on_a_volume_is_refused_after_its_node_was_rebuilt_without_it() {
     let recovered = builder(&test_cluster, 3).recover().await;
     assert!(recovered.is_err_and(|it| it.to_string().contains("an old copy")));
 
+    // A file that cannot be read is not a missing one.
+    let aside = last.with_extension("aside");
+    fs::rename(&last, &aside).expect("it is there");
+    std::os::unix::fs::symlink(&last, &last).expect("a loop");
+    let refused = old.start().await;
+    let is_unreadable = matches!(refused, Err(StartError::Disk(DiskError::Io { .. })));
+    assert!(is_unreadable, "{refused:?}");
+    fs::rename(&aside, &last).expect("it is there");
+
     // The file stays ahead of the clock.
     let ahead = rebuilt.me().boot + 1_000_000_000;
     let text = fs::read_to_string(&last).expect("it is there");
