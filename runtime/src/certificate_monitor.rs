@@ -1,6 +1,7 @@
 //! Monitors certificates while the node runs: those of connected peers, and its own.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_lite::FutureExt as _;
@@ -108,7 +109,7 @@ fn replace<S: Runtime>(
 /// files are valid.
 pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
     let node = context.name.node;
-    let (mut is_unreadable, mut was_ever_read) = (false, false);
+    let mut is_unreadable = false;
     while context.tasks.pause(FILES_INTERVAL).await {
         let known = context.access.settings();
         let Some(source) = known.source.clone() else {
@@ -125,7 +126,9 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
             continue;
         };
         let was_unreadable = std::mem::replace(&mut is_unreadable, reloaded.is_err());
-        was_ever_read |= reloaded.is_ok();
+        let was_ever_read = context
+            .has_read_identity
+            .fetch_or(reloaded.is_ok(), Relaxed);
         let (loaded, checked) = match reloaded {
             Ok(Some(changed)) => changed,
             Err(error) if !was_unreadable => {
@@ -134,7 +137,6 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
                     %error,
                     "cannot read the files of the identity"
                 );
-                // A program that drops its privileges after the start can never read them.
                 *context.identity_error() = was_ever_read.then(|| error.to_string());
                 continue;
             }
@@ -186,7 +188,8 @@ pub(crate) async fn are_files_in_doubt<S: Runtime>(context: &NodeContext<S>) -> 
         return false;
     };
     let is_broken = context.identity_error().is_some();
-    let has_changed = move || source.has_changed().unwrap_or(false);
+    let was_ever_read = context.has_read_identity.load(Relaxed);
+    let has_changed = move || source.has_changed().unwrap_or(was_ever_read);
     is_broken
         || matches!(
             context.runtime.blocking(has_changed).boxed().await,

@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -112,6 +112,9 @@ pub(crate) struct NodeContext<S: Runtime> {
     pub(crate) refusals: Refusals,
     /// Why the files of the identity are rejected, while they are.
     identity_error: Mutex<Option<String>>,
+    /// Whether the running node has read those files. A program that drops its privileges after the
+    /// start never can.
+    pub(crate) has_read_identity: AtomicBool,
 }
 
 /// The parts of a [`NodeContext`] that its creator provides.
@@ -183,6 +186,7 @@ impl<S: Runtime> NodeContext<S> {
             relayed: Mutex::default(),
             authenticated_at: Mutex::default(),
             identity_error: Mutex::default(),
+            has_read_identity: AtomicBool::default(),
             refusals: Refusals::default(),
         };
         (Arc::new(context), finished)

@@ -875,19 +875,23 @@ async fn restarts_only_after_the_repair(file: &str, damage: fn(&Path) -> io::Res
         })
     };
     let plan = restart(Duration::from_secs(2)).await.expect("a quorum");
-    let end = end::<TokioRuntime>(&mut events, plan).await;
-    assert_eq!((end, turn.len()), (RestartEnd::NotBack { node }, 0));
-    let reported = async {
-        while !learner
-            .health_check()
-            .await
-            .to_string()
-            .contains("old identity")
-        {
+    let ended = end::<TokioRuntime>(&mut events, plan).await;
+    assert_eq!((ended, turn.len()), (RestartEnd::NotBack { node }, 0));
+    let mut reports = async |has_problem| {
+        while has_problem != (learner.health_check().await.to_string()).contains("old identity") {
             let _anything = runtime.within(POLL_INTERVAL, events.next()).await;
         }
     };
-    with_timeout(&runtime, "the problem", reported).await;
+    with_timeout(&runtime, "the problem", reports(true)).await;
+    fs::rename(&intact, &file).expect("it is ours");
+    with_timeout(&runtime, "the repair", reports(false)).await;
+
+    // The node has just read its files, and will not look again before its turn.
+    fs::rename(&file, &intact).expect("it is ours");
+    std::os::unix::fs::symlink(&file, &file).expect("a loop, which not even root can read");
+    let plan = restart(Duration::from_secs(2)).await.expect("a quorum");
+    let ended = end::<TokioRuntime>(&mut events, plan).await;
+    assert_eq!((ended, turn.len()), (RestartEnd::NotBack { node }, 0));
 
     fs::rename(intact, &file).expect("it is ours");
     restart(TIMEOUT).await.expect("a quorum");
