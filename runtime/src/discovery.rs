@@ -70,18 +70,17 @@ pub(crate) fn launch<S: Runtime>(
             refresh,
             listens_on,
         };
-        context.tasks.spawn(watcher.run(random));
+        context.spawn_critical("discovery", watcher.run(random));
     }
     if let Some(file) = known_members {
-        context
-            .tasks
-            .spawn(known_members::run(context.clone(), file));
+        context.spawn_critical("discovery", known_members::run(context.clone(), file));
     }
     if let Some(settings) = discovery.multicast {
         // The names use the parts of the seed from 1 on.
         let random = seed.part(0).stream(Stream::Discovery);
-        context
-            .tasks
-            .spawn(multicast::run(context.clone(), settings, random, port));
+        context.spawn_critical(
+            "discovery",
+            multicast::run(context.clone(), settings, random, port),
+        );
     }
 }

@@ -10,9 +10,12 @@ use std::sync::Mutex;
 use quorate_runtime::control::{Command, Placement, PlacementCommand, RoleSpec};
 use quorate_runtime::id::{LogIndex, NodeId, RoleName};
 use quorate_runtime::runtime::Runtime;
-use quorate_runtime::{ClusterEvent, ClusterNetworkManager, Entry, StateMachine, StateOnDisk};
+use quorate_runtime::{
+    ClusterEvent, ClusterNetworkManager, Entry, Participant, Payload, StateMachine, StateOnDisk,
+    TransactionId, Vote,
+};
 use quorate_smol::SmolRuntime;
-use quorate_tests::cluster::{CLUSTER, event, leader};
+use quorate_tests::cluster::{CLUSTER, event, leader, with_timeout};
 use quorate_tests::pki::Authority;
 use quorate_tokio::runtime::TokioRuntime;
 
@@ -74,6 +77,24 @@ impl StateOnDisk for FullDisk {
     }
 }
 
+impl Participant for FullDisk {
+    async fn prepare(&self, _: TransactionId, _: Vec<Payload>) -> Vote {
+        Vote::Yes
+    }
+
+    async fn commit(&self, _: TransactionId) -> Result<(), String> {
+        Err("the disk is full".to_owned())
+    }
+
+    async fn abort(&self, _: TransactionId) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn in_doubt(&self) -> Vec<TransactionId> {
+        Vec::new()
+    }
+}
+
 /// Why a node halts when the log panics at the `fatal` lines, which `cause` makes it write.
 async fn reason<S: Runtime>(
     fatal: &'static [&str],
@@ -84,7 +105,7 @@ async fn reason<S: Runtime>(
     let certificates = authority.certificates(1, CLUSTER);
     certificates.write(home).expect("it is writable");
     let builder = ClusterNetworkManager::<S>::builder(([127, 0, 0, 1], 0).into());
-    let builder = builder.home(home).voters([NodeId(1)]);
+    let builder = builder.home(home).voters([NodeId(1)]).participant(FullDisk);
     let node = builder.build().await.expect("a node");
     node.start().await.expect("it starts");
     leader(&node).await;
@@ -119,6 +140,11 @@ async fn panics_halt_the_node<S: Runtime>() {
         let _halted = state.expect("it runs").apply(()).await;
     });
     assert_eq!(of_state.await, "its task for a replicated state panicked");
+    let of_commit = reason::<S>(&["did not finish"], async |node, _| {
+        let transaction = node.transact([(NodeId(1), "debit")]);
+        let _unknown = with_timeout(&S::default(), "its end", transaction).await;
+    });
+    assert_eq!(of_commit.await, "its task for transactions panicked");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -435,9 +435,7 @@ fn open<S: Runtime>(
         Holder::Node(node) => {
             let (peer, is_new) = context.peer(node);
             if is_new {
-                context
-                    .tasks
-                    .spawn(supervise(context.clone(), peer.clone()));
+                context.spawn_critical("a peer", supervise(context.clone(), peer.clone()));
             }
             peer
         }

@@ -114,7 +114,7 @@ fn recover<S: Runtime>(
     participant: Option<Arc<dyn AnyParticipant>>,
 ) {
     let context = context.clone();
-    context.clone().tasks.spawn(async move {
+    context.clone().spawn_critical("transactions", async move {
         let in_doubt = match participant {
             Some(participant) => loop {
                 if let Some(in_doubt) = participant.in_doubt().await {
@@ -439,7 +439,7 @@ impl<S: Runtime> Task<S> {
     /// for a lock never delays the end of the transaction that holds it.
     fn prepare(&self, transaction: TransactionId, operations: Vec<Payload>) {
         let (context, participant) = (self.context.clone(), self.participant.clone());
-        self.context.tasks.spawn(async move {
+        self.context.spawn_critical("transactions", async move {
             let participant = participant.as_deref();
             let Some(vote) = prepare_at_host(participant, transaction, operations).await else {
                 return undo_after_panic(&context, participant, transaction).await;
@@ -458,7 +458,7 @@ impl<S: Runtime> Task<S> {
     /// Has the host commit or abort a transaction, with as many retries as it needs.
     fn finish(&self, transaction: TransactionId, commits: bool) {
         let (context, participant) = (self.context.clone(), self.participant.clone());
-        self.context.tasks.spawn(async move {
+        self.context.spawn_critical("transactions", async move {
             if finish_at_host(&context, participant.as_deref(), transaction, commits).await {
                 let finished = transaction::Input::Finished { transaction };
                 context.services.tell(ServiceEvent::Transactions(finished));
