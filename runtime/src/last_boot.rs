@@ -55,7 +55,7 @@ pub(crate) struct LastBoot {
 }
 
 impl LastBoot {
-    /// Fails if the file may exist, and another attempt could read it.
+    /// Reads the file. A missing file or an unusable home gives the default.
     pub(crate) async fn read<S: Runtime>(runtime: &S, file: PathBuf) -> io::Result<LastBoot> {
         let path = file.clone();
         let bytes = match runtime.blocking(|| std::fs::read(path)).await.flatten() {

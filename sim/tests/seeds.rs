@@ -537,7 +537,7 @@ fn cluster_with_slow_disks_and_long_timeouts_keeps_its_leader_and_can_be_restart
     assert_holds(&format!("{slow}{restart}"), 1..=2);
 }
 
-/// The leader outlasts the deaths of three healthy voters, and its entries commit after the heal.
+/// The leader declares three healthy voters dead before its quorum check makes it step down.
 #[test]
 fn leader_that_is_cut_off_under_long_timeouts_loses_no_sessions() {
     let text = "nodes 12\nvoters 5\nconfig voter_management.target 0\nsessions 300 every 1s\n\
@@ -556,7 +556,7 @@ fn outage_in_which_firewalls_reject_loses_no_sessions() {
     assert_holds(text, 1..=5);
 }
 
-/// The holders that a role gets from a second on.
+/// The nodes that get a role at or after this second of the run.
 fn holders_from(second: u64, name: &str, text: &str) -> BTreeSet<u64> {
     let holders = notices(text).into_iter().filter_map(|it| match it {
         (at, Notice::RoleChanged { role, holder, .. }) if at >= second && role.as_str() == name => {

@@ -222,7 +222,7 @@ const TIMED: &[Timed] = &[
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Stall {
     first_reported: Time,
-    /// The other nodes were told.
+    /// The stall is published by gossip.
     is_published: bool,
 }
 

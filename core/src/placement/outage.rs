@@ -10,8 +10,8 @@
 //! A node may also be cut off although it knows a leader: long election timeouts outlast a
 //! suspicion, and a firewall that refuses dials causes deaths at once. What a leader appends then
 //! can commit after the heal. So after a death, a leader places nothing until a majority has
-//! answered it. And a node doubts all deaths, however early, if it loses the majority: a leader by
-//! a second of silence, any other node by suspicions and deaths.
+//! answered it. A node that loses the majority doubts all deaths, also the early ones. A leader
+//! has lost it after a second of silence; any other node, when it sees no majority alive.
 
 use alloc::collections::BTreeSet;
 use core::mem;
@@ -49,7 +49,7 @@ pub(super) struct Outage {
 }
 
 impl Outage {
-    /// Records whether there is a leader, and which nodes die while there is none.
+    /// Records whether this node is in an outage, and which deaths it doubts.
     pub(super) fn observe(&mut self, now: Time, input: Input, cluster: &Cluster<'_>) {
         self.started.get_or_insert(now);
         let was_cut_off = mem::replace(&mut self.is_cut_off, has_lost_majority(cluster));
@@ -74,7 +74,7 @@ impl Outage {
         self.since = cluster.leader.is_none().then(|| self.since.unwrap_or(now));
     }
 
-    /// If this leader may be cut off, and must place nothing: when to look again.
+    /// Returns when to look again if this leader may be cut off. Until then it places nothing.
     pub(super) fn awaits_majority(&self, now: Time, cluster: &Cluster<'_>) -> Option<Time> {
         let is_unconfirmed = cluster.majority?.answered < self.last_death;
         let pause = (now.since(self.last_death) / 2).clamp(POLL_MIN, POLL_MAX);

@@ -151,7 +151,7 @@ impl Raft {
     /// Whether the leader has confirmed that the cluster began with this log, so none was lost.
     fn is_known_to_leader(&self) -> bool {
         let both = self.bootstrap.as_ref().zip(self.leader);
-        // While its own log was new, it confirmed any id.
+        // An answer from the time when the leader's own log was new confirms any id.
         both.is_some_and(|(bootstrap, leader)| bootstrap.known_to.get(&leader) == Some(&None))
     }
 

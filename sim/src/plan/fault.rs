@@ -137,8 +137,8 @@ pub enum NodeCommand {
     Grant(String, u64, Option<u64>),
     /// Release a role, with the same epoch condition as `Grant`.
     Release(String, Option<u64>),
-    /// Keep a role placed from now on. A configured role keeps the rest of its spec, and by default
-    /// also its placement; another one goes to a voter.
+    /// Keep a role placed from now on. Without a placement, a configured role keeps its own, and
+    /// any other role goes to a voter.
     CreateRole(String, Option<Placement>),
     /// Delete a role. The leader grants a configured one again.
     DeleteRole(String),

@@ -184,7 +184,7 @@ fn quiet_disk(plan: &Plan) -> Vec<Plan> {
     Vec::from_iter(changed(plan, |it| it.disk = Plan::quiet("", 0, 1).disk))
 }
 
-/// One fault a little plainer: an untorn crash, a crash at the first such moment.
+/// One fault a little plainer: a cut that drops, an untorn crash, a crash at the first such moment.
 fn plainer_faults(plan: &Plan) -> Vec<Plan> {
     each_fault(plan, |scheduled| {
         if let Fault::Reject(links) = &scheduled.fault {
