@@ -797,6 +797,37 @@ fn sessions_outlive_single_restarts_during_a_pause_but_not_one_of_all_nodes() {
     );
 }
 
+#[test]
+fn sessions_outlive_learners_that_go_one_after_the_other_during_a_pause() {
+    for goes in ["leave ", "ask leader remove-node "] {
+        notices(&format!(
+            "nodes 5\nvoters 3\nconfig voter_management.target 3\nsessions 60 every 1s\n\
+             at 4s ask n1 pause-placement 10s\nat 5s {goes}n4\nat 10s {goes}n5\n\
+             expect sessions lost 0\nend at 25s"
+        ));
+    }
+}
+
+#[test]
+fn sessions_of_a_dead_voter_get_a_second_copy_when_it_is_removed_during_a_pause() {
+    notices(
+        "nodes 5\nvoters 3\nconfig voter_management.target 3\nsessions 60 every 1s\n\
+         at 4s ask n1 pause-placement 12s\nat 5s crash n3\nat 6s ask n1 remove-node n3\n\
+         at 12s crash n5 for 1s\nexpect sessions lost 0\nend at 28s",
+    );
+}
+
+/// With the vote, n4 would make the loss of zone a end the quorum.
+#[test]
+fn rebuilt_witness_gets_its_vote_back_after_a_long_pause() {
+    notices(
+        "nodes 4\nvoters 3\nzones a b c a\nconfig witness true on n3\nconfig bootstrap agreed\n\
+         config voter_management.target 3\nat 3s ask n1 pause-placement 10s\n\
+         at 4s crash n3 rebuilt, restart after 1s\nat 16s crash n1 n4\nexpect leader within 5s\n\
+         end at 22s",
+    );
+}
+
 /// Each count is taken before the retransmission timers of the first reset. Without the notice of a
 /// new connection, only about 430 transactions commit and 110 requests are saved.
 #[test]

@@ -87,7 +87,7 @@ pub enum PlacementCommand {
         expected: Epoch,
     },
     /// For a while the leader moves no role, vote or session, and a rolling restart waits.
-    /// It still replaces the copies of sessions that a restarted node has lost.
+    /// It still replaces the copies of sessions on a node that has restarted or left.
     Pause {
         /// The length of the pause.
         lasts: Duration,

@@ -313,7 +313,7 @@ impl Placer {
     /// member still has time to refute that.
     pub(crate) fn doubts_death(&self, now: Time, member: &Member) -> bool {
         self.outage
-            .grace_end_of(member)
+            .death_doubted_until(member)
             .is_some_and(|end| now < end)
     }
 

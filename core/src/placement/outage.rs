@@ -82,7 +82,7 @@ impl Outage {
     }
 
     /// Until when the dead may refute their deaths after the last outage.
-    pub(super) fn end_of_grace(&self) -> Time {
+    pub(super) fn grace_end(&self) -> Time {
         self.grace_end
     }
 
@@ -94,15 +94,15 @@ impl Outage {
 
     /// The dead nodes that may still refute their death, each with the time until which it may.
     pub(super) fn in_doubt(&self, cluster: &Cluster<'_>) -> impl Iterator<Item = (NodeId, Time)> {
-        (self.doubted.iter()).filter_map(|&node| Some((node, self.grace_end(node, cluster)?)))
+        (self.doubted.iter()).filter_map(|&node| Some((node, self.doubted_until(node, cluster)?)))
     }
 
     /// Until when a dead node keeps its roles and its vote, if its death is in doubt.
-    pub(super) fn grace_end(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<Time> {
-        self.grace_end_of(&cluster.membership.member(node)?)
+    pub(super) fn doubted_until(&self, node: NodeId, cluster: &Cluster<'_>) -> Option<Time> {
+        self.death_doubted_until(&cluster.membership.member(node)?)
     }
 
-    pub(super) fn grace_end_of(&self, member: &Member) -> Option<Time> {
+    pub(super) fn death_doubted_until(&self, member: &Member) -> Option<Time> {
         let is_in_doubt = member.state == State::Dead && self.doubted.contains(&member.node);
         is_in_doubt.then_some(self.grace_end)
     }

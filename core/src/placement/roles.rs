@@ -169,7 +169,7 @@ impl Roles {
             if now < grace_end && is_unknown(spec, holder, cluster) {
                 return review.again_at(grace_end);
             }
-            if let Some(end) = review.outage.grace_end(holder.node, cluster)
+            if let Some(end) = review.outage.doubted_until(holder.node, cluster)
                 && let end = stopped.map_or(end, |stopped| stopped.min(end))
                 && now < end
                 && spec.placement == Placement::Voter
@@ -290,7 +290,7 @@ impl Roles {
             Some(_) if serving(node, cluster).is_some() => report(node).is_none(),
             // The lease is all the time that the holder of an exclusive role gets.
             Some(member) if member.is_witness || self.cooldowns.contains_key(&node) => false,
-            Some(_) => review.outage.grace_end(node, cluster).is_some(),
+            Some(_) => review.outage.doubted_until(node, cluster).is_some(),
         };
         let me = cluster.me.node;
         let is_witness = cluster.is_live_witness(me);

@@ -26,7 +26,8 @@
 //!   cannot do so while placement is paused. A target for a draining backup is never cancelled for
 //!   another node's trouble. If it fails or is stuck, the leader names another one.
 //! * I6: during a pause a bucket gets a new replica only if a live node certainly has its only
-//!   copy: the other replica has restarted, or there is none. A restarted target is dropped.
+//!   copy: the other replica has restarted, has left, is dead and removed, or there is none. Such a
+//!   target is dropped.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -38,7 +39,7 @@ use crate::control::sessions::{
 };
 use crate::control::{Command, SessionCommand};
 use crate::fingerprint::scramble;
-use crate::id::{Epoch, NodeId, Peer, Zone};
+use crate::id::{Epoch, LogIndex, NodeId, Peer, Zone};
 use crate::membership::{Member, State};
 use crate::time::{Time, Timer, Wake};
 
@@ -78,7 +79,7 @@ impl SessionPlacement {
         {
             return review.again_at(at + RETRY);
         }
-        let grace_end = (review.leading + NEW_LEADER_GRACE).max(review.outage.end_of_grace());
+        let grace_end = (review.leading + NEW_LEADER_GRACE).max(review.outage.grace_end());
         // A member known only by gossip may not exist, so it gets no buckets unless it has some.
         let holders = BTreeSet::from_iter(buckets.holders().keys().map(|it| it.node));
         let is_real = |it: &Member| it.state.is_live() && !cluster.membership.is_hearsay(it.node);
@@ -95,7 +96,7 @@ impl SessionPlacement {
         plan.lagging.extend(&plan.stalled);
         if placement.pause.is_some() {
             *self = SessionPlacement::default();
-            return self.propose(plan.replace_restarted(buckets), review);
+            return self.propose(plan.replace_ended(buckets, cluster.state.removed()), review);
         }
         let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
         let may_move = placement.running_restart().is_none() && plan.are_holders_healthy();
@@ -222,10 +223,21 @@ impl<'a> Plan<'a> {
     }
 
     /// The placements that a pause allows (I6).
-    fn replace_restarted(&mut self, buckets: &Buckets) -> Vec<Placement> {
+    fn replace_ended(
+        &mut self,
+        buckets: &Buckets,
+        removed: &BTreeMap<NodeId, LogIndex>,
+    ) -> Vec<Placement> {
         let members = self.members;
         let member = |peer: Peer| members.get(&peer.node);
-        let has_restarted = |peer| member(peer).is_some_and(|it| it.peer().boot > peer.boot);
+        // A removed voter is not marked as left while it votes, and it votes until the pause ends.
+        let is_out = |it: &Member| {
+            it.state == State::Left || it.state == State::Dead && removed.contains_key(&it.node)
+        };
+        let has_ended = |peer: Peer| {
+            member(peer)
+                .is_some_and(|it| it.peer().boot > peer.boot || it.peer() == peer && is_out(it))
+        };
         let is_alive =
             |peer| member(peer).is_some_and(|it| it.peer() == peer && it.state == State::Alive);
         if self.is_settled() {
@@ -233,12 +245,12 @@ impl<'a> Plan<'a> {
         }
         let placed = buckets.all().iter().filter_map(|(&number, bucket)| {
             let (owner, backup) = (bucket.owner.peer, bucket.backup.map(|it| it.peer));
-            let has_one_copy = is_alive(owner) && backup.is_none_or(has_restarted)
-                || has_restarted(owner) && backup.is_some_and(is_alive);
+            let has_one_copy = is_alive(owner) && backup.is_none_or(has_ended)
+                || has_ended(owner) && backup.is_some_and(is_alive);
             if has_one_copy {
                 return self.place(number, Some(bucket));
             }
-            has_restarted(bucket.target?.peer).then(|| with_target(number, bucket, None))
+            has_ended(bucket.target?.peer).then(|| with_target(number, bucket, None))
         });
         placed.take(PLACED_MAX).collect()
     }

@@ -87,6 +87,8 @@ pub(super) struct VoterManagement {
     voters: BTreeSet<NodeId>,
     /// Until when a vote stays reserved for a node that has lost it.
     kept_for: BTreeMap<NodeId, Time>,
+    /// Placement was paused at the last observation.
+    was_paused: bool,
     /// Learners that are passed over, and until when.
     not_ready: BTreeMap<NodeId, Time>,
     /// When the pending change is proposed again.
@@ -197,6 +199,13 @@ impl VoterManagement {
             self.voters.clone_from(voters);
             (self.retry_at, self.unbalanced) = (None, None);
         }
+        // No vote can return during a pause, so a reservation counts from its end.
+        let is_paused = cluster.state.placement().pause.is_some();
+        if core::mem::replace(&mut self.was_paused, is_paused) {
+            for (_, until) in self.kept_for.iter_mut().filter(|it| !is_gone(*it.0)) {
+                *until = now + self.replace_after;
+            }
+        }
         self.kept_for.retain(|node, until| {
             let member = cluster.membership.member(*node);
             let stays = member.is_some_and(|it| it.state != State::Left);
@@ -218,7 +227,7 @@ impl VoterManagement {
             true => since + RESTART,
             false => since + self.replace_after,
         };
-        let grace_end = review.outage.grace_end(node, review.cluster);
+        let grace_end = review.outage.doubted_until(node, review.cluster);
         Some(grace_end.map_or(at, |end| end.max(at)))
     }
 
