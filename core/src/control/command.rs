@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::PlacementCommand;
 use super::machines::{MACHINE_COMMAND_MAX, MachineCommand, MachineOperation};
-use super::placement::LEASE_MAX;
+use super::placement::{DRAINING_MAX, LEASE_MAX};
 use super::sessions::{SessionCommand, SessionEffect};
 use super::strategy::Strategy;
 use super::transactions::{TransactionCommand, TransactionEffect};
@@ -444,12 +444,12 @@ pub enum Refused {
     /// The role was never granted, or has been deleted.
     #[error("the role was never granted, or has been deleted")]
     UnknownRole,
-    /// A key, a value or a change of the voters outside its bounds.
+    /// A key, a value, a change of the voters or a rolling restart outside its bounds.
     #[error(
         "keys have 1 to {KEY_MAX} bytes, values at most {VALUE_MAX}, commands of a state machine \
          at most {MACHINE_COMMAND_MAX}, and all must fit the leader's \
          `transport.message_bytes_max`; a change of the voters adds and removes at most \
-         {VOTERS_MAX} nodes, none of them both"
+         {VOTERS_MAX} nodes, none of them both; a rolling restart has at most {DRAINING_MAX} nodes"
     )]
     OutOfBounds,
     /// The control state holds its maximum of roles, registers or state machines.

@@ -453,6 +453,9 @@ impl Control {
         if self.pending.len() < limit
             && let Some(request) = request.or_else(|| self.client_ids.take(self.state.applied()))
         {
+            if changes_drain(&command) {
+                self.forward_changes_of_drains(out);
+            }
             self.propose(now, Some(ticket), Envelope::shared(request, command), out);
             return None;
         }
@@ -514,10 +517,8 @@ impl Control {
         let answered_up_to = self.answered_up_to.take();
         let mut pending = core::mem::take(&mut self.pending);
         let (mut room, mut budget) = (REPEATED_BYTES_MAX, ROUND_BYTES_MAX);
-        // Oldest first: a later proposal may undo one that the host has given up on.
-        let mut keys = pending.keys(|_| true);
-        keys.sort_by_cached_key(|key| (pending.get(*key).map(|it| it.give_up_at), key.1));
-        for key in keys {
+        // A later proposal may undo one that the host has given up on.
+        for key in pending.oldest_first(|_| true) {
             if let Some(proposal) = pending.get_mut(key) {
                 let bytes = codec::encoded_len(&*proposal.envelope).max(FORWARD_BYTES_MIN);
                 let left = room.checked_sub(bytes);
@@ -538,6 +539,18 @@ impl Control {
                     proposal.is_out_of_turn = !is_due;
                 }
                 proposal.rounds += u32::from(!is_queued);
+            }
+        }
+        self.pending = pending;
+    }
+
+    /// Repeats the pending drains and their ends, before another one is proposed. The leader may
+    /// have dropped them during a failed transfer, and the timer's copy would undo the new one.
+    fn forward_changes_of_drains(&mut self, out: &mut Vec<Output>) {
+        let mut pending = core::mem::take(&mut self.pending);
+        for key in pending.oldest_first(|it| changes_drain(&it.envelope.command)) {
+            if let Some(proposal) = pending.get_mut(key) {
+                self.forward(key, proposal, out);
             }
         }
         self.pending = pending;
@@ -816,6 +829,11 @@ fn is_redundant(command: &Command, pending: &Command) -> bool {
         return (role, expected) == (other, epoch);
     }
     command == pending
+}
+
+fn changes_drain(command: &Command) -> bool {
+    use PlacementCommand::{Drain, EndDrain};
+    matches!(command, Command::Placement(Drain { .. } | EndDrain { .. }))
 }
 
 #[cfg(test)]
@@ -1822,5 +1840,36 @@ mod tests {
         assert_eq!(propose_internally(&mut control, 50), []);
         let out = step(&mut control, 101, Input::Tick);
         assert_eq!(out, [append(given, ME)]);
+    }
+
+    /// Raft appends nothing during a transfer of leadership, which may then fail.
+    #[test]
+    fn end_of_a_drain_does_not_overtake_the_drain() {
+        let (mut control, peer) = (control(), Peer { node: ME, boot: 1 });
+        let commands = [
+            PlacementCommand::Drain { peer },
+            PlacementCommand::EndDrain { peer },
+        ];
+        let [drain, end] = commands.map(Command::Placement);
+        let appended = |control: &mut Control, ticket, command: &Command| {
+            let input = Input::Propose {
+                ticket: Ticket(ticket),
+                request: None,
+                command: command.clone(),
+            };
+            let out = step(control, ticket, input).into_iter();
+            Vec::from_iter(out.map(|output| {
+                let Output::Append { envelope, .. } = output else {
+                    panic!("{output:?}");
+                };
+                envelope
+            }))
+        };
+        step(&mut control, 0, Input::Leader(Some(ME)));
+        let first = appended(&mut control, 1, &drain).remove(0);
+        step(&mut control, 1, Input::NotAppended(first));
+        let both = appended(&mut control, 2, &end);
+        let both = Vec::from_iter(both.iter().map(|it| &it.command));
+        assert_eq!(both, [&drain, &end]);
     }
 }

@@ -109,6 +109,13 @@ impl Pending {
         keys.sort_unstable();
         keys
     }
+
+    /// The same keys, in the order in which they were proposed.
+    pub(super) fn oldest_first(&self, is_selected: impl Fn(&Proposal) -> bool) -> Vec<Key> {
+        let mut keys = self.keys(is_selected);
+        keys.sort_by_cached_key(|key| (self.get(*key).map(|it| it.give_up_at), key.1));
+        keys
+    }
 }
 
 #[cfg(test)]
