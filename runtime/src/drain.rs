@@ -50,23 +50,12 @@ pub(crate) async fn leave<S: Runtime>(
 /// Does not wait for the host to answer requests.
 async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<Answer, Refusal>> {
     let (runtime, timeout) = (&context.runtime, context.leave_timeout);
-    // It does not matter whether this node has sessions now: it could get those of another node
-    // that leaves.
-    let has_sessions = context.services.sessions(runtime.now()).is_started;
-    let needs_drain =
-        |it: &Arc<PublishedView>| it.can_hand_over && (has_sessions || holds_exclusive_role(it));
-    let before_drain = context.published.view().filter(needs_drain);
-    if let Some(peer) = before_drain.as_ref().map(|view| view.status.me) {
-        let handed_over = async {
-            let drain = Placement(PlacementCommand::Drain { peer });
-            if decide(context, drain).await.is_some() {
-                let both = zip(hand_over(context, |_| {}), until_released(context));
-                as_long_as(context, |it| it.can_hand_over, async { _ = both.await }).await;
-            }
-        };
-        let _left_to_backups = runtime.within(timeout, handed_over).await;
-    }
+    let mut before_drain = drain_if_needed(context).await;
     finish_prepared(context, timeout).await;
+    if before_drain.is_none() {
+        // The node may have got an exclusive role meanwhile.
+        before_drain = drain_if_needed(context).await;
+    }
     let answer = context.command(Command::Leave).await?;
     if answer.is_ok() {
         known_members::forget(context);
@@ -81,6 +70,30 @@ async fn drain_and_leave<S: Runtime>(context: &NodeContext<S>) -> Option<Result<
         let _no_quorum = runtime.within(timeout, ended).await;
     }
     Some(answer)
+}
+
+/// Drains to hand over sessions or an exclusive role. If it does, returns the view from before.
+async fn drain_if_needed<S: Runtime>(context: &NodeContext<S>) -> Option<Arc<PublishedView>> {
+    // It does not matter whether this node has sessions now: it could get those of another node
+    // that leaves.
+    let has_sessions = context.services.sessions(context.runtime.now()).is_started;
+    let needs_drain =
+        |it: &Arc<PublishedView>| it.can_hand_over && (has_sessions || holds_exclusive_role(it));
+    let view = context.published.view().filter(needs_drain)?;
+    let handed_over = async {
+        let drain = Placement(PlacementCommand::Drain {
+            peer: view.status.me,
+        });
+        if decide(context, drain).await.is_some() {
+            let both = zip(hand_over(context, |_| {}), until_released(context));
+            as_long_as(context, |it| it.can_hand_over, async { _ = both.await }).await;
+        }
+    };
+    let _left_to_backups = context
+        .runtime
+        .within(context.leave_timeout, handed_over)
+        .await;
+    Some(view)
 }
 
 /// Waits until the host has finished the transactions that it has received so far. A node that has

@@ -67,8 +67,17 @@ pub(crate) async fn run<S: Runtime>(
     plan: LogIndex,
 ) {
     let serving = context.inbox.serving();
-    let must_wait =
-        |it: &PublishedView| it.is_only_bridge || it.pause.is_some() || !it.status.has_quorum;
+    // The stop of a bridge would end the quorum, and the plan times out unless the other links
+    // heal. During a pause the leader does not check the quorum. Without a quorum a node serves
+    // what it can. A restart would end a drain, on which an operator relies to stop the node.
+    let is_needed = |it: &PublishedView| {
+        it.is_only_bridge
+            || it.pause.is_some()
+            || !it.status.has_quorum
+            || it.placement.has_drain(it.status.me)
+    };
+    // With a broken identity the node would not start again.
+    let must_wait = async || are_files_in_doubt(&context).await || context.published.is(is_needed);
     // A transaction that stays in doubt must leave the node time to restart. So does a request
     // that is never answered, if the timeout is well above twice `DRAIN_MIN`.
     let view = context.published.view();
@@ -81,10 +90,7 @@ pub(crate) async fn run<S: Runtime>(
             drain::hand_over(&context, |_| {}).await;
             let _late = answered().await;
             drain::finish_prepared(&context, wait_end.since(context.runtime.now())).await;
-            // The stop of a bridge would end the quorum, and the plan times out unless the other
-            // links heal. During a pause the leader does not check the quorum. With a broken
-            // identity the node would not start again. Without a quorum it serves what it can.
-            while context.published.is(must_wait) || are_files_in_doubt(&context).await {
+            while must_wait().await {
                 context.runtime.sleep(REFUSE).await;
             }
             serving.refuse(plan);
@@ -99,9 +105,8 @@ pub(crate) async fn run<S: Runtime>(
             let barrier = drain::decide(&context, control::Command::Barrier).await;
             let applied = context.published.view().map(|it| it.status.applied);
             let is_current = barrier.is_some() && applied >= barrier;
-            // Meanwhile a link may have failed, or the node may have got sessions.
-            let is_bridge = context.published.is(|view| view.is_only_bridge);
-            if is_current && !is_bridge && drain::is_handed_over(&context) {
+            // These waits may have been long, and the node may have got sessions.
+            if is_current && !must_wait().await && drain::is_handed_over(&context) {
                 return;
             }
             serving.serve_again(plan);

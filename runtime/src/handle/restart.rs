@@ -52,6 +52,9 @@ impl<S: Runtime> ClusterNetworkManager<S> {
     /// During a [pause](Self::pause_placement) no other node gets its roles. An exclusive role that
     /// it releases has no holder until the pause ends.
     ///
+    /// A [rolling restart](Self::rolling_restart) drains each node by itself. It does not restart
+    /// a node on which this was called, until that drain has ended.
+    ///
     /// # Errors
     /// [`Error::NotDrained`] reports what was left when `timeout` expired; the node keeps draining.
     /// It is also the result of a drain that was ended meanwhile. [`Error::NoDecision`] without a

@@ -46,8 +46,9 @@ impl Simulation {
         };
         let (me, placement) = (view.me(), view.control().state().placement());
         let is_due = restart.is_some() && placement.restart_of(me).map(|it| it.id) == restart;
-        // As in the runtime, a node does not stop if that could end the quorum.
+        // As in the runtime, a node does not stop if that could end the quorum or a drain.
         let must_wait = !is_due
+            || placement.has_drain(me)
             || placement.pause.is_some()
             || view.is_only_bridge()
             || !view.status().has_quorum;

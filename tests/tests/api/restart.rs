@@ -37,7 +37,7 @@ on_both_runtimes!(
     drain_without_a_quorum_ends_at_its_timeout,
     restarted_node_does_not_count_earlier_rolling_restarts,
     node_does_not_restart_when_its_plan_has_ended_or_its_host_stops_it,
-    node_whose_turn_has_begun_does_not_restart_during_a_pause,
+    node_whose_turn_has_begun_does_not_restart_during_a_pause_or_its_drain,
 );
 
 /// Starts a node whose restart hook sends the node's number to `turns`.
@@ -493,7 +493,8 @@ async fn node_that_lags_behind_the_end_of_its_plan_does_not_restart() {
     assert!(turn.is_empty(), "it restarts");
 }
 
-async fn node_whose_turn_has_begun_does_not_restart_during_a_pause<S: Runtime>() {
+/// A restart would end the drain, on which an operator relies when they stop the node.
+async fn node_whose_turn_has_begun_does_not_restart_during_a_pause_or_its_drain<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path()).with_stable_leader();
     let (turns, turn) = async_channel::unbounded();
@@ -505,12 +506,18 @@ async fn node_whose_turn_has_begun_does_not_restart_during_a_pause<S: Runtime>()
     let pause = pause.expect("a quorum");
     drop(request);
 
-    // The node probes once a second. Without the pause, it calls its hook after 200 ms.
-    let probes = || due.get_all_metrics().node.membership.ping_count;
-    let before = probes();
-    wait_for_status(due, |_| (probes() >= before + 2).then_some(())).await;
-    assert!(turn.is_empty(), "it restarts during the pause");
+    // The node probes once a second. If nothing holds it back, it calls its hook after 200 ms.
+    let has_restarted = async || {
+        let probes = || due.get_all_metrics().node.membership.ping_count;
+        let before = probes();
+        wait_for_status(due, |_| (probes() >= before + 2).then_some(())).await;
+        !turn.is_empty()
+    };
+    assert!(!has_restarted().await, "it restarts during the pause");
+    due.drain(TIMEOUT).await.expect("it has no work");
     due.resume_placement(pause).await.expect("a quorum");
+    assert!(!has_restarted().await, "it restarts during its drain");
+    due.end_drain().await.expect("a quorum");
     let hooked = with_timeout(&S::default(), "the hook", turn.recv()).await;
     assert_eq!(hooked, Ok(node.0));
 }

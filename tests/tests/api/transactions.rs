@@ -10,13 +10,13 @@ use async_channel::{Receiver, Sender};
 use futures_lite::future::poll_once;
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
-    Abort, ClusterNetworkManager, LinkState, NodeId, Participant, Payload, Refusal, Request,
-    Restart, RestartMethod, TransactionId, TransactionOutcome, Vote,
+    Abort, Candidate, ClusterNetworkManager, LinkState, NodeId, Participant, Payload, Placement,
+    Refusal, Request, Restart, RestartMethod, TransactionId, TransactionOutcome, Vote,
 };
 use quorate_tests::bank::Bank;
 use quorate_tests::broken_link::BrokenLink;
 use quorate_tests::cluster::{
-    TIMEOUT, TestCluster, leader, members, wait_for_status, with_timeout,
+    POLL_INTERVAL, TIMEOUT, TestCluster, leader, members, wait_for_status, with_timeout,
 };
 use quorate_tokio::TokioRuntime;
 
@@ -33,6 +33,7 @@ on_both_runtimes!(
     lone_participant_that_panics_and_cannot_abort_still_refuses,
     prepare_that_outlasts_the_node_is_aborted,
     participant_finishes_what_it_has_prepared_before_it_leaves,
+    node_that_gets_an_exclusive_role_while_it_leaves_drains,
     drain_waits_for_a_prepared_transaction,
     rolling_restart_waits_for_a_transaction_but_not_until_its_timeout,
 );
@@ -410,6 +411,45 @@ async fn participant_finishes_what_it_has_prepared_before_it_leaves<S: Runtime>(
     for manager in &all {
         manager.shutdown().await;
     }
+}
+
+async fn node_that_gets_an_exclusive_role_while_it_leaves_drains<S: Runtime>() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let (banks, open) = gated_banks(&test_cluster);
+    let (runtime, all) = (S::default(), three::<S>(&test_cluster, &banks).await);
+    // Only n2 wants the role, and every possible leader knows that.
+    for (node, priority) in all.iter().zip([0, 1, 0]) {
+        let (role, position) = (node.role("writer"), 0);
+        let reported = role.report(Candidate { position, priority }).await;
+        reported.expect("it runs");
+    }
+    for node in &all {
+        let mut events = node.subscribe_to_events();
+        while node.state("role/").await.expect("it runs").len() < 3 {
+            let _anything = runtime.within(POLL_INTERVAL, events.next()).await;
+        }
+    }
+    let left = async {
+        wait_for_status(&all[1], |_| all[1].get_all_metrics().oldest_in_doubt).await;
+        let mut leave = std::pin::pin!(all[1].leave());
+        assert!(poll_once(&mut leave).await.is_none());
+        let role = all[1].role("writer");
+        let created = role.create_with(Placement::Voter, |it| it.exclusive = true);
+        created.await.expect("a quorum decides");
+        let held = with_timeout(&runtime, "the role", role.acquired()).await;
+        let held = held.expect("no other node is fit");
+        open.send(()).await.expect("it waits");
+        let release = async {
+            held.lost().await;
+            assert!(all[1].is_draining());
+            held.release().await.expect("a quorum decides");
+        };
+        assert_eq!(futures_lite::future::zip(leave, release).await.0, Ok(()));
+    };
+    let paid = transact(&all[0], &[(2, "bob -7"), (3, "carol 7")]);
+    let (ended, ()) = futures_lite::future::zip(paid, left).await;
+    assert_eq!(ended, TransactionOutcome::Committed);
 }
 
 async fn drain_waits_for_a_prepared_transaction<S: Runtime>() {
