@@ -720,5 +720,6 @@ impl<S: Runtime> Drop for DriverParts<S> {
         self.close_mailbox();
         self.context.stop();
         self.context.close_subscribers();
+        self.context.access.close();
     }
 }

@@ -506,17 +506,26 @@ fn client_fails_when_its_runtime_has_ended() {
     assert!(asked.is_err());
 }
 
-#[tokio::test]
-async fn authorizer_that_holds_a_handle_is_dropped_when_the_node_stops() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let cell = std::sync::Arc::new(std::sync::OnceLock::new());
-    let held = cell.clone();
-    let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
-    let builder = builder.authorize(move |_, _| held.get().is_some());
-    let node = builder.build().await.expect("a node");
-    node.start().await.expect("it starts");
-    cell.get_or_init(|| node.clone()).shutdown().await;
-    assert_eq!(std::sync::Arc::strong_count(&cell), 1);
+#[test]
+fn authorizer_that_holds_a_handle_is_dropped_when_the_node_or_its_runtime_stops() {
+    for shuts_down in [true, false] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let cell = std::sync::Arc::new(std::sync::OnceLock::new());
+        let held = cell.clone();
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        runtime.block_on(async {
+            let builder = TestCluster::new(directory.path()).node::<TokioRuntime>(1, 1);
+            let builder = builder.authorize(move |_, _| held.get().is_some());
+            let node = builder.build().await.expect("a node");
+            node.start().await.expect("it starts");
+            cell.get_or_init(|| node.clone());
+            if shuts_down {
+                node.shutdown().await;
+            }
+        });
+        let _still_runs = shuts_down.then_some(runtime);
+        assert_eq!(std::sync::Arc::strong_count(&cell), 1, "{shuts_down}");
+    }
 }
 
 #[tokio::test]
