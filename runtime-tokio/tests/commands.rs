@@ -1,5 +1,6 @@
 //! The commands of an operator, run as processes against nodes of the test.
 
+use std::cell::RefCell;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,17 +9,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_lite::future::poll_once;
 use quorate_tests::broken_link::BrokenLink;
 use quorate_tests::cluster::{
     CLUSTER, POLL_INTERVAL, TIMEOUT, TestCluster, event, leader, members, wait_for_status,
     with_timeout,
 };
+use quorate_tests::faulty_disk::FaultyDisk;
 use quorate_tokio::core::level::Level;
 use quorate_tokio::core::node::Config;
+use quorate_tokio::id::{Epoch, RoleName};
 use quorate_tokio::{
-    Builder, CONFIG_FILE, ClusterEvent, ClusterNetworkManager, Entry, NodeId, Participant, Payload,
-    Placement, Recording, RestartMethod, StateMachine, TokioRuntime, TransactionId,
-    TransactionOutcome, Vote, control,
+    Builder, CONFIG_FILE, Candidate, ClusterEvent, ClusterNetworkManager, Entry, MessagePriority,
+    NodeId, Participant, Payload, Placement, Recording, RestartMethod, StateMachine, Status,
+    TokioRuntime, TransactionId, TransactionOutcome, Vote, control,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -304,6 +308,30 @@ async fn drain_waits_for_a_prepared_transaction() {
     assert_eq!(ended, Ok(TransactionOutcome::Committed));
 }
 
+/// n2 has stored the drain, and the log is idle from then on.
+#[tokio::test]
+async fn drain_fails_if_a_disk_stalls_during_the_handover() {
+    let disks = [(); 3].map(|()| FaultyDisk::default());
+    let next = RefCell::new(disks.iter().cloned());
+    let disk = || Box::new(next.borrow_mut().next().expect("one for each node"));
+    let cluster = Cluster::built(3, |builder| builder.disk(disk())).await;
+    let (second, third) = (&cluster.nodes[1], &cluster.nodes[2]);
+    let request = third.request(third.me().node, b"x", MessagePriority::Normal, TIMEOUT);
+    assert!(poll_once(request).await.is_none());
+    let request = third.messages().try_next().expect("a request");
+    let stall = async {
+        let has_moved = |it: &Status| third.is_draining() && it.leader.is_some_and(|it| it.0 != 3);
+        wait_for_status(third, |it| has_moved(it).then_some(())).await;
+        let barrier = second.propose(control::Command::Barrier).await;
+        assert!(barrier.is_ok(), "it has a quorum");
+        disks[1].is_stuck.store(true, Ordering::SeqCst);
+        drop(request);
+    };
+    let (drained, ()) = tokio::join!(cluster.ask("drain", "n3"), stall);
+    let text = drained.expect_err("only n1 can write");
+    assert!(text.contains("would lose its quorum"), "{text}");
+}
+
 /// As with a copied `quorate.toml`, or with containers that all have the same private address.
 #[tokio::test]
 async fn drain_fails_if_another_node_answers_at_the_address() {
@@ -389,6 +417,62 @@ async fn drain_succeeds_if_a_healthy_learner_takes_over_its_role() {
     let (drained, ()) = tokio::join!(cluster.ask("drain", &options), take_over);
     let text = drained.expect("the learner answers");
     assert!(text.contains(": stop it"), "{text}");
+}
+
+#[tokio::test]
+async fn drain_fails_if_no_node_takes_over_an_exclusive_role() {
+    let cluster = Cluster::new(3).await;
+    let holder = &cluster.nodes[0];
+    for other in &cluster.nodes[1..] {
+        let unfit = Candidate {
+            position: 0,
+            priority: 0,
+        };
+        other.role("writer").report(unfit).await.expect("it runs");
+    }
+    let role = holder.role("writer");
+    let fit = Candidate {
+        position: 1,
+        priority: 1,
+    };
+    role.report(fit).await.expect("it runs");
+    let created = role.create_with(Placement::Voter, |it| it.exclusive = true);
+    created.await.expect("a quorum");
+    let held = role.acquired().await.expect("no other node is fit");
+    let release = async {
+        wait_for_status(holder, |_| holder.is_draining().then_some(())).await;
+        held.release().await.expect("a quorum");
+    };
+    let (drained, ()) = tokio::join!(cluster.ask("drain", "n1 --timeout 5s"), release);
+    let text = drained.expect_err("the role has no holder");
+    assert!(text.contains("no node holds `writer`"), "{text}");
+    let repeated = cluster.ask("drain", "n1 --timeout 5s").await;
+    assert_eq!(repeated, Err(text));
+}
+
+#[tokio::test]
+async fn drain_does_not_wait_for_a_holder_of_a_role_that_was_granted_by_hand() {
+    let cluster = Cluster::new(3).await;
+    let first = &cluster.nodes[0];
+    let grant = control::Command::GrantRole {
+        role: RoleName::new("writer").expect("a name"),
+        holder: first.me(),
+        expected: Epoch(0),
+    };
+    let granted = first.propose(grant).await.expect("a quorum");
+    granted.outcome.expect("it is free");
+    for _ in 0..2 {
+        cluster.ask("drain", "n1").await.expect("no node wants it");
+    }
+}
+
+#[tokio::test]
+async fn removal_warns_if_the_quorum_now_needs_a_voter_that_drains() {
+    let cluster = Cluster::new(3).await;
+    cluster.nodes[2].drain(TIMEOUT).await.expect("a quorum");
+    let removed = cluster.ask("members", "--remove n2 --timeout 1m").await;
+    let text = removed.expect("two are left");
+    assert!(text.contains("the quorum now needs a voter"), "{text}");
 }
 
 /// At level 1, only the leader confirms reads. A node that knows no leader cannot either.

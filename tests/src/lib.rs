@@ -7,6 +7,7 @@
 pub mod bank;
 pub mod broken_link;
 pub mod cluster;
+pub mod faulty_disk;
 pub mod http;
 pub mod pair;
 pub mod pki;

@@ -215,7 +215,8 @@ impl<S: Runtime> Endpoints<S> {
         let members: Vec<Value> = members.map(|it| member(view, it)).collect();
         let roles = view.roles.iter().map(|(role, state)| {
             let holder = state.holder.map(|holder| holder.node.0);
-            json!({ "name": role.as_str(), "holder": holder, "epoch": state.epoch.0 })
+            let (name, placed) = (role.as_str(), view.role_spec(role).is_some());
+            json!({ "name": name, "holder": holder, "epoch": state.epoch.0, "placed": placed })
         });
         let history = self.context.history.lock().clone();
         let ago = |at: Time| millis(now.since(at));

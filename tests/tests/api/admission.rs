@@ -22,12 +22,13 @@ use quorate_smol::SmolRuntime;
 use quorate_tests::cluster::{
     CLUSTER, TIMEOUT, TestCluster, event, leader, members, wait_for_status, with_timeout,
 };
+use quorate_tests::faulty_disk::FaultyDisk;
 use quorate_tests::untrusted_client::UntrustedClient;
 use quorate_tokio::runtime::TokioRuntime;
 
 use crate::refusals::{frame_of, hello_and_all, refused};
 
-use crate::start::{FaultyDisk, LaggingPair};
+use crate::start::LaggingPair;
 
 async fn joined<S: Runtime>(
     test_cluster: &TestCluster,

@@ -2,11 +2,10 @@
 
 use std::assert_matches;
 use std::fs;
-use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, or, poll_once, zip};
@@ -15,14 +14,15 @@ use quorate_runtime::{Recording, recordings, replay_file};
 use quorate_tests::cluster::{
     CLUSTER, TIMEOUT, TestCluster, event, leader, wait_for_status, with_timeout,
 };
+use quorate_tests::faulty_disk::FaultyDisk;
 use quorate_tests::pki::Authority;
 use quorate_tokio::control::Command;
 use quorate_tokio::id::{ClusterId, Lsn, RoleName};
 use quorate_tokio::runtime::TokioRuntime;
 use quorate_tokio::{
     Abort, ClusterEvent, ClusterNetworkManager, ConfigFileError, Disk, DiskError, Error, FileDisk,
-    Identity, IdentityError, LOCK_FILE, MessagePriority, NodeId, Payload, Pending, Placement,
-    Segment, StartError, TransactionOutcome, Write,
+    Identity, IdentityError, LOCK_FILE, MessagePriority, NodeId, Payload, Placement, Segment,
+    StartError, TransactionOutcome,
 };
 
 fn primary() -> RoleName {
@@ -541,40 +541,6 @@ async fn files_belong_to_their_owner_alone() {
     node.home(&home).build().await.expect("a warning is enough");
 }
 
-/// A disk in memory that fails or stalls on demand.
-#[derive(Clone, Default)]
-pub(crate) struct FaultyDisk {
-    is_broken: Arc<AtomicBool>,
-    pub(crate) is_stuck: Arc<AtomicBool>,
-    pub(crate) unblock: Arc<tokio::sync::Notify>,
-}
-
-impl Disk for FaultyDisk {
-    fn name(&self) -> PathBuf {
-        "moody disk".into()
-    }
-
-    fn load(&mut self) -> Pending<'_, Vec<Segment>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
-
-    fn resume(&mut self, _len: u64) -> Pending<'_, ()> {
-        Box::pin(async { Ok(()) })
-    }
-
-    fn write(&mut self, _write: Write) -> Pending<'_, ()> {
-        Box::pin(async {
-            if self.is_stuck.load(Ordering::SeqCst) {
-                self.unblock.notified().await;
-            }
-            if self.is_broken.load(Ordering::SeqCst) {
-                return Err(io::Error::other("no more"));
-            }
-            Ok(())
-        })
-    }
-}
-
 /// The only voter, and a learner that can fall behind while it stays in contact.
 pub(crate) struct LaggingPair {
     pub(crate) voter: ClusterNetworkManager,
@@ -656,7 +622,7 @@ async fn failed_disk_halts_the_node_for_good() {
         panic!("acknowledged after the disk failed: {proposed:?}");
     };
     assert!(
-        reason.contains("moody disk") && reason.contains("no more"),
+        reason.contains("faulty disk") && reason.contains("no more"),
         "{reason}"
     );
     event::<TokioRuntime, _>(&mut events, "the halt", |event| {

@@ -106,7 +106,7 @@ pub(crate) struct Drain {
     /// End the drain: let the node lead and hold roles again. A restart does that, too.
     #[arg(long)]
     end: bool,
-    /// Drain it even during a pause, in which no other node gets its roles.
+    /// Drain it even during a pause, and do not wait until its exclusive roles have a new holder.
     #[arg(long)]
     force: bool,
     /// How long to wait for the drain to finish.
@@ -407,6 +407,11 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
             )
             .into());
         }
+        if votes && needs_draining_voter(&client).await.unwrap_or(false) {
+            warn(
+                "the quorum now needs a voter that drains: see `quorate status` before you stop it",
+            );
+        }
     }
     let row = |member: Member| {
         json!({
@@ -417,6 +422,13 @@ pub(crate) async fn members(options: &Members) -> Result<Report> {
     };
     let rows = client.members().await?.into_iter().map(row).collect();
     Ok(Report::table(&["node", "address", "state"], rows))
+}
+
+async fn needs_draining_voter(client: &Client) -> Result<bool> {
+    let (voters, page) = (client.status().await?.voters, cluster(client).await?);
+    let drains =
+        |node: NodeId| members_of(&page).any(|it| it["node"] == node.0 && it["drains"] == true);
+    Ok(!voters.reached(|it| !drains(it)))
 }
 
 pub(crate) async fn voters(options: &Voters) -> Result<Report> {
@@ -524,8 +536,21 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
     };
     let command = control::Command::Placement(PlacementCommand::Drain { peer });
     let LogIndex(index) = decide(&client, command).await.map_err(in_doubt)?;
-    let decided_at = Instant::now();
     let drains = |it: &Value| it["node"] == drained.0 && it["drains"] == true;
+    let had = members_of(&before)
+        .filter(|it| it["node"] == drained.0)
+        .flat_map(roles_of);
+    let had = Vec::from_iter(had);
+    // An earlier run may have moved its roles already, to any voter.
+    let is_repeated = members_of(&before).any(drains);
+    let votes = members_of(&before).any(|it| it["node"] == drained.0 && it["votes"] == true);
+    // An exclusive role has no holder between its release and the next grant. The leader grants a
+    // role that it does not place to no node.
+    let is_free = |role: &&Value| {
+        let may_have_held = had.contains(&&role["name"]) || is_repeated && votes;
+        may_have_held && role["placed"] == true && role["holder"].is_null()
+    };
+    let mut free = None;
     let handed_over = async {
         loop {
             let own = cluster(&itself).await?;
@@ -541,22 +566,31 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
             if is_current && !members_of(&own).any(drains) {
                 return Ok(None);
             }
-            if is_current && !has_sessions && !has_work && !members_of(&cluster).any(is_busy) {
+            let is_idle =
+                is_current && !has_sessions && !has_work && !members_of(&cluster).any(is_busy);
+            let mut roles = cluster["roles"].as_array().into_iter().flatten();
+            let role = roles.find(is_free).filter(|_| is_idle && !options.force);
+            free = role.and_then(|it| it["name"].as_str()).map(str::to_owned);
+            if is_idle && free.is_none() {
                 return Ok::<_, Box<dyn std::error::Error>>(Some(cluster));
             }
             sleep(Duration::from_millis(100)).await;
         }
     };
-    let late = |_| {
-        format!(
+    let after = timeout(options.timeout, handed_over).await;
+    let after = after.map_err(|_| match free {
+        Some(role) => format!(
+            "no node holds `{role}`, and {drained} keeps draining: end that with `--end`, or \
+             add --force"
+        ),
+        None => format!(
             "{drained} still leads, holds roles or sessions, has requests to answer or \
              transactions to finish, or does not follow the log; it keeps draining"
-        )
-    };
+        ),
+    })?;
     let unchecked = |error: &dyn std::error::Error| {
         format!("cannot check whether {drained} may stop: {error}. It {keeps_draining}")
     };
-    let after = timeout(options.timeout, handed_over).await.map_err(late)?;
     let ended = || format!("do not stop {drained}: its drain was ended, or it has restarted");
     let after = after.map_err(|it| unchecked(&*it))?.ok_or_else(ended)?;
     let own = cluster(&itself).await.map_err(|it| unchecked(&*it))?;
@@ -574,8 +608,12 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         is_well && voter != drained && after["restart"]["current"] != voter.0
     };
     let voters = client.status().await.map_err(|it| unchecked(&it))?.voters;
-    // In an idle cluster, the drain's entry is the first write that a disk can hang on.
-    sleep(STALL_NOTICED.saturating_sub(decided_at.elapsed())).await;
+    // The handover may have taken long. Only a new entry shows who follows the log now, and gives
+    // the disks of an idle cluster a write to hang on.
+    let recent = decide_nothing(&client)
+        .await
+        .map_err(|it| unchecked(&*it))?;
+    sleep(STALL_NOTICED).await;
     // A node that cannot serve its own states is not missed for them.
     let needs_states = own["has_states"] == true;
     let mut healthy = Vec::new();
@@ -584,17 +622,11 @@ pub(crate) async fn drain(options: &Drain) -> Result<Report> {
         let is_holder = members_of(&after).any(|it| it["node"] == other.node.0 && holds_roles(it));
         if (voters.contains(other.node) || is_holder)
             && stays(other.node)
-            && follows_log(&options.target, &other, LogIndex(index), needs_states).await
+            && follows_log(&options.target, &other, recent, needs_states).await
         {
             healthy.push(other.node);
         }
     }
-    let had = members_of(&before)
-        .filter(|it| it["node"] == drained.0)
-        .flat_map(roles_of);
-    let had = Vec::from_iter(had);
-    // An earlier run may have moved its roles already, to any voter.
-    let is_repeated = members_of(&before).any(drains);
     let is_silent_successor = |it: &&Value| {
         roles_of(it).any(|role| had.contains(&role) || is_repeated && it["votes"] == true)
             && healthy.iter().all(|node| it["node"] != node.0)
@@ -785,11 +817,8 @@ pub(crate) async fn decide(client: &Client, command: control::Command) -> Result
 /// Waits until the node has applied all that is committed. It may have just started.
 pub(crate) async fn catch_up(client: &Client) -> Result<()> {
     if client.ask(Command::ConfirmRead).await.is_err() {
-        // Unlike a read, a proposal waits for a leader, and needs no feature level. An operator
-        // may not propose a `Barrier`; no pause has the index 0, so this changes nothing either.
-        let nothing = PlacementCommand::Resume { pause: LogIndex(0) };
-        let decided = decide(client, control::Command::Placement(nothing)).await;
-        let index = decided.map_err(|error| {
+        // Unlike a read, a proposal waits for a leader, and needs no feature level.
+        let index = decide_nothing(client).await.map_err(|error| {
             match (error.downcast_ref()).is_some_and(CallError::may_have_happened) {
                 true => "this node reaches no leader: ask another one".into(),
                 false => error,
@@ -798,6 +827,13 @@ pub(crate) async fn catch_up(client: &Client) -> Result<()> {
         until_applied(client, Duration::from_secs(10), index).await?;
     }
     Ok(())
+}
+
+/// Commits an entry that changes nothing: no pause has the index 0. An operator may not propose a
+/// `Barrier`.
+async fn decide_nothing(client: &Client) -> Result<LogIndex> {
+    let nothing = PlacementCommand::Resume { pause: LogIndex(0) };
+    decide(client, control::Command::Placement(nothing)).await
 }
 
 /// Fails unless the node applies the entry `index` within `limit`.
