@@ -120,9 +120,11 @@ async fn recover_refuses_directories_of_different_clusters_bootstraps_or_generat
     refused([&one, &same_name], &["bootstrapped twice"]);
     let done = quorate("recover --yes", &[&one]).expect("n1 is no majority");
     assert!(done.contains("delete `voters`"), "{done}");
-    let last = done.split([' ', ',']).nth(5).expect("n1's last entry");
-    let check = format!("no state on disk of n1 is beyond entry {last} ");
-    assert!(done.contains(&check), "{done}");
+    // No snapshot refers to a state, so none has to be kept.
+    assert!(
+        done.contains("files of n1's states on disk (docs"),
+        "{done}"
+    );
     let again = quorate("recover --yes", &[&one]).expect_err("it is done");
     assert!(again.contains("its files of states on disk"), "{again}");
     assert!(again.contains("n1 was already recovered"), "{again}");

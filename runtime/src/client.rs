@@ -414,8 +414,8 @@ impl<S: Runtime> Client<S> {
     /// of the replicated states: ask another node. `Refusal::Busy` when the cluster writes faster
     /// than the backup is read, another backup of that node keeps interrupting it, or the node is
     /// still catching up.
-    /// [`Error::TooLargeForBackup`] when a state has more than 16 MiB on disk, which a backup
-    /// cannot hold. [`Error::WrongAnswer`] when this version cannot read the cluster's snapshot.
+    /// [`Error::TooLargeForBackup`] when a state on disk is too large to be copied into snapshots.
+    /// [`Error::WrongAnswer`] when this version cannot read the cluster's snapshot.
     pub async fn backup(&self) -> Result<Backup, Error> {
         for attempt in 1..=BACKUP_ATTEMPTS {
             let mut part = match self.backup_part(0).await {

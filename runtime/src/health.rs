@@ -121,8 +121,8 @@ impl HealthCheckResult {
         }));
         problems.extend(view.was_snapshot_too_large.then(|| {
             "the replicated states exceed the 128 MiB of a snapshot, so the log grows: shrink \
-             them, or keep the large ones on disk (`StateOnDisk`). `quorate backup` then tries \
-             again at once"
+             them, or keep the large ones on disk (`StateOnDisk`). `quorate backup` asks for \
+             the next snapshot at once"
                 .to_owned()
         }));
         problems.extend_from_slice(host_problems);

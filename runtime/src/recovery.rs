@@ -7,7 +7,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quorate_core::durable::backup::Backup;
 use quorate_core::durable::recovery;
 use quorate_core::durable::segments::Loaded;
-use quorate_core::id::{BootstrapId, ClusterId, Generation, LogIndex, Lsn, NodeId, Term};
+use quorate_core::id::{
+    BootstrapId, ClusterId, Generation, LogIndex, Lsn, MachineName, NodeId, Term,
+};
 use quorate_core::voters::Voters;
 
 use crate::disk::{self, Disk, DiskError, boot_by_clock};
@@ -38,6 +40,9 @@ pub struct Survivor {
     /// The bytes after its last intact record, which a recovery cuts off. After a crash they were
     /// never acknowledged. In an incomplete copy they may have been.
     pub torn: usize,
+    /// The states on disk that its snapshot only refers to. The log cannot build them again, so a
+    /// recovery needs their files.
+    pub kept_apart: Vec<MachineName>,
 }
 
 impl Survivor {
@@ -137,6 +142,7 @@ impl StoppedNode {
             voters: raft.voters(),
             is_witness: self.is_witness,
             torn: loaded.torn,
+            kept_apart: recovery::states_kept_apart(raft),
         })
     }
 }

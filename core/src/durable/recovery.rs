@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use super::Record;
 use super::segments::{Loaded, Write, Writer};
 use crate::control::{Command, Envelope, State};
-use crate::id::{ClientId, Generation, LogIndex, Lsn, NodeId, RequestId, Term};
+use crate::id::{ClientId, Generation, LogIndex, Lsn, MachineName, NodeId, RequestId, Term};
 use crate::payload::Payload;
 use crate::raft::{self, Entry, RECORD_BYTES, Recovered, Snapshot};
 use crate::replicated::{kept_apart, saved_index};
@@ -43,6 +43,15 @@ pub fn generation(state: &State, log: &Recovered) -> Generation {
         }
     }
     latest
+}
+
+/// The replicated states that the snapshot of a log only refers to.
+#[must_use]
+pub fn states_kept_apart(log: &Recovered) -> Vec<MachineName> {
+    let contents = log.snapshot.as_ref().and_then(|it| super::read(it).ok());
+    let states = contents.into_iter().flat_map(|it| it.machines);
+    let apart = states.filter(|(_, saved)| kept_apart(saved).is_some());
+    apart.map(|(name, _)| name).collect()
 }
 
 /// The writes that extend a node's log, and make it the only voter of another generation.
@@ -136,7 +145,6 @@ mod tests {
     use super::*;
     use crate::control::{MachineCommand, MachineOperation};
     use crate::durable::{segments, snapshot_encoding};
-    use crate::id::MachineName;
     use crate::replicated::keep_apart;
 
     /// A snapshot of entry 1 with one replicated state.

@@ -30,6 +30,7 @@ const CONFIRM_AGAIN: Duration = Duration::from_millis(100);
 ///
 /// A state of up to 16 MiB is also copied into the log's snapshots. A larger one is not: new nodes
 /// fetch it from other nodes, and the log drops the entries that the stored states already contain.
+/// If the states do not fit into a snapshot together, that limit falls to 1 MiB.
 ///
 /// These methods and `apply` run on a thread where they may block.
 pub trait StateOnDisk: StateMachine {
@@ -48,8 +49,8 @@ pub trait StateOnDisk: StateMachine {
     fn commit(&mut self, applied: LogIndex) -> io::Result<()>;
 
     /// Makes everything committed so far durable against power failure before it returns. For a
-    /// state larger than 16 MiB, it is called each time before this node or another one compacts
-    /// the log. Commands wait meanwhile.
+    /// state that is not copied into snapshots, it is called each time before this node or another
+    /// one compacts the log. Commands wait meanwhile.
     ///
     /// # Errors
     /// An error halts the state on this node, which keeps its log.

@@ -547,11 +547,14 @@ impl<S: Runtime> Requests<S> {
             let is_too_slow = limit == RETRY_MIN && matches!(error, Error::Timeout { .. });
             let is_old = runtime.now() >= start + RETRY_MIN;
             let is_unanswered = matches!(error, Error::Unanswered { .. });
-            unanswered = match self.is_write {
-                // A node that stops leaves a request unanswered, too.
-                true => (unanswered + 1) * u32::from(is_unanswered && is_old),
-                false => unanswered + u32::from(is_unanswered || is_too_slow),
-            };
+            if !self.is_write {
+                unanswered += u32::from(is_unanswered || is_too_slow);
+            } else if is_unanswered && is_old {
+                unanswered += 1;
+            } else {
+                // A node that stops leaves a command unanswered, too. So only a series counts.
+                unanswered = 0;
+            }
             if unanswered == UNANSWERED_MAX && self.is_write {
                 return Err(Error::Refused(Refusal::Unknown));
             }

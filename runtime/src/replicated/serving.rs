@@ -154,15 +154,18 @@ impl Request {
         full_bytes: usize,
     ) -> Result<Outcome, Error> {
         slot.confirm_read(context, None).await?;
-        let permit = match slot.is_on_disk.load(Ordering::Relaxed) {
-            true => Some(slot.answering.acquire_arc().await),
+        let permits = match slot.is_on_disk.load(Ordering::Relaxed) {
+            true => Some([
+                slot.answering.acquire_arc().await,
+                context.machines.answering.acquire_arc().await,
+            ]),
             false => None,
         };
         let turn = slot.turn_to_read().await;
         let is_on_disk = turn.is_some();
         let (runtime, asked, parts) = (context.runtime.clone(), slot.clone(), self.parts.clone());
         let answer = move || {
-            let (_held, end) = ((turn, permit), runtime.now() + ANSWERING_MAX);
+            let (_held, end) = ((turn, permits), runtime.now() + ANSWERING_MAX);
             let is_enough = |bytes| bytes >= full_bytes || runtime.now() >= end;
             asked.answers().map(|answer| answer(&parts, &is_enough))
         };

@@ -33,8 +33,10 @@ use crate::sync::{Mutex, RwLock};
 
 /// Bytes of commands that may wait for a machine that is slower than the log.
 const UNAPPLIED_MAX: usize = 64 << 20;
-/// Blocking threads that answer clients from one state on disk. The log needs such a thread, too.
+/// Blocking threads that answer clients from one state on disk, and from all of them. The log and
+/// each of these states need such a thread, too. The pools of tokio and smol have about 500.
 const ANSWERING_THREADS_MAX: usize = 16;
+const ALL_ANSWERING_THREADS_MAX: usize = 128;
 /// A machine that needs this long for one batch of work degrades the health of its node.
 pub(crate) const BATCH_SLOW: Duration = Duration::from_secs(5);
 /// After this long the node is not ready. That must be rare: a slow command is slow on all nodes.
@@ -133,6 +135,8 @@ pub(crate) struct Slot {
     pub(super) is_on_disk: AtomicBool,
     /// The node has wanted a snapshot of it.
     pub(super) was_asked_to_save: AtomicBool,
+    /// The states of this node did not fit into a snapshot together.
+    pub(super) was_snapshot_too_large: AtomicBool,
     /// Each answer to a client holds a permit, if the state is on disk.
     pub(super) answering: Arc<Semaphore>,
     /// Coordinates readers with the task, if the state is on disk.
@@ -258,6 +262,7 @@ impl Slot {
             queued_results: AtomicUsize::new(0),
             is_on_disk: AtomicBool::new(false),
             was_asked_to_save: AtomicBool::new(false),
+            was_snapshot_too_large: AtomicBool::new(false),
             answering: Arc::new(Semaphore::new(ANSWERING_THREADS_MAX)),
             turns: Arc::default(),
             is_missing: AtomicBool::new(false),
@@ -473,9 +478,19 @@ impl Slot {
 }
 
 /// All state machines of a node: those of its log, and those that the host has opened.
-#[derive(Default)]
 pub(crate) struct Slots {
     all: Mutex<BTreeMap<MachineName, Arc<Slot>>>,
+    /// Each answer from a state on disk holds one of these permits, beside that of its slot.
+    pub(super) answering: Arc<Semaphore>,
+}
+
+impl Default for Slots {
+    fn default() -> Slots {
+        Slots {
+            all: Mutex::default(),
+            answering: Arc::new(Semaphore::new(ALL_ANSWERING_THREADS_MAX)),
+        }
+    }
 }
 
 impl Slots {

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use futures_channel::oneshot;
 use futures_lite::future::or;
-use quorate_core::control::MachineOperation;
+use quorate_core::control::{MACHINES_MAX, MachineOperation};
 use quorate_core::id::{ClientId, LogIndex};
 use quorate_core::node::{Answer, Command, Refusal};
 use quorate_core::payload::Payload;
+use quorate_core::raft::SNAPSHOT_BYTES_MAX;
 use quorate_core::replicated::{
     Checksum, Replica, ReplicaError, StateMachine, keep_apart, kept_apart, saved_index,
 };
@@ -51,6 +52,9 @@ const SLICE_BYTES: usize = 64 << 10;
 const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A larger state on disk is stored outside the log's snapshots.
 const SAVED_BYTES_MAX: u64 = 16 << 20;
+/// The same after the states did not fit into a snapshot together. As many as a log may have then
+/// fill half of one.
+const REDUCED_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2 / MACHINES_MAX as u64;
 
 /// How a machine's state is saved and read again.
 #[derive(Clone, Copy)]
@@ -389,7 +393,11 @@ impl<M: StateMachine> Task<M> {
             (Work::Save { index }, on_disk) => {
                 let size = on_disk.as_ref().map_or(Ok(0), |it| (it.size)(state));
                 let size = size.map_err(storage_failed)?;
-                let saved = match size > SAVED_BYTES_MAX {
+                let most = match self.slot.was_snapshot_too_large.load(Ordering::Relaxed) {
+                    true => REDUCED_BYTES_MAX,
+                    false => SAVED_BYTES_MAX,
+                };
+                let saved = match size > most {
                     true => keep_apart(&head(replica, index)?, size),
                     false => replica.save(index, self.storage.write)?,
                 };
@@ -606,6 +614,9 @@ async fn send_saved<S: Runtime>(
         if let Some(Err(_)) = context.command(command).await {
             let (state, bytes) = (&slot.name, bytes.len());
             tracing::error!(%state, bytes, "too large for a snapshot, so the log grows");
+            for slot in context.machines.all() {
+                slot.was_snapshot_too_large.store(true, Ordering::Relaxed);
+            }
             return;
         }
     }

@@ -30,12 +30,14 @@ use std::time::Duration;
 use async_channel::Receiver;
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
+use futures_lite::future::try_zip;
 use quorate_core::id::{LogIndex, NodeId, Peer as Process};
 use quorate_core::membership::{Member, State};
 use quorate_core::node::Refusal;
 use quorate_core::quorum::Verdict;
 use quorate_core::raft::SNAPSHOT_BYTES_MAX;
 use quorate_core::replicated::checksum_with;
+use quorate_core::time::Time;
 use quorate_core::transport::Priority;
 use quorate_core::voters::Voters;
 use quorate_core::wire::codec;
@@ -438,63 +440,77 @@ pub(crate) async fn until_others_hold<S: Runtime>(
     let mut slots = context.machines.all();
     let is_here = |it: &Slot| !it.is_missing.load(Ordering::Relaxed);
     slots.retain(|it| it.is_on_disk.load(Ordering::Relaxed) && is_here(it));
-    let (published, me) = (&context.published, context.name.node);
-    let is_only_voter = || published.is(|it| it.status.voters.is_only(me));
     let held = async {
         let began = context.runtime.now();
-        let end = began + context.leave_timeout;
         if !slots.is_empty() {
             until_members_are_known(context).await?;
         }
-        for slot in slots {
-            // A node that has just started knows no live member yet.
-            while dependent_voter(context).is_some()
-                && voters(context).is_empty()
-                && !is_only_voter()
-                && context.runtime.now() < end
-            {
-                context.runtime.sleep(ASK_AGAIN).await;
-            }
-            let (mut holders, mut refused) = (BTreeSet::new(), None);
-            let mut quorum_seen_at = context.runtime.now();
-            while let Some(next) = next_to_hold(context, &holders) {
-                let holding = holds(context, next, &slot).await;
-                if holding == Holding::Holds {
-                    holders.insert(next);
-                    continue;
-                }
-                if !published.is(|it| it.is_live(next)) {
-                    continue;
-                }
-                let now = context.runtime.now();
-                let (_, since) = refused.filter(|(it, _)| *it == next).unwrap_or((next, now));
-                let is_fetching = holding == Holding::Fetches;
-                refused = Some((next, if is_fetching { now } else { since }));
-                if published.is(|it| it.status.has_quorum) {
-                    quorum_seen_at = now;
-                }
-                // Without a quorum, no member can confirm that its state is current.
-                let is_late = now.since(since) >= APPLY_TIMEOUT
-                    || now.since(since.max(quorum_seen_at)) >= context.leave_timeout;
-                let is_hopeless = match is_fetching {
-                    true => nobody_can_send(context, &slot).await,
-                    false => is_late,
-                };
-                if is_hopeless || holding == Holding::CannotStore || now.since(began) >= limit {
-                    let (name, node) = (slot.name.clone(), next.node);
-                    return Err(Refusal::StateMissing { name, node });
-                }
-                context.runtime.sleep(CHECK_INTERVAL).await;
-            }
-            // All other voters are down, and may lack the state when they return.
-            if let Some(node) = dependent_voter(context).filter(|_| holders.is_empty()) {
-                let name = slot.name.clone();
-                return Err(Refusal::StateMissing { name, node });
-            }
+        // All at once, since each needs a sync at each member.
+        let mut all = async { Ok(()) }.boxed();
+        for slot in &slots {
+            let next = until_others_hold_state(context, slot, began, limit);
+            all = async { try_zip(all, next).await.map(drop) }.boxed();
         }
-        Ok(())
+        all.await
     };
     context.tasks.until_stopped(held).await.unwrap_or(Ok(()))
+}
+
+/// [`until_others_hold`] for one state. `limit` counts from `began`.
+async fn until_others_hold_state<S: Runtime>(
+    context: &Arc<NodeContext<S>>,
+    slot: &Slot,
+    began: Time,
+    limit: Duration,
+) -> Result<(), Refusal> {
+    let (published, me) = (&context.published, context.name.node);
+    let is_only_voter = || published.is(|it| it.status.voters.is_only(me));
+    let end = began + context.leave_timeout;
+    // A node that has just started knows no live member yet.
+    while dependent_voter(context).is_some()
+        && voters(context).is_empty()
+        && !is_only_voter()
+        && context.runtime.now() < end
+    {
+        context.runtime.sleep(ASK_AGAIN).await;
+    }
+    let (mut holders, mut refused) = (BTreeSet::new(), None);
+    let mut quorum_seen_at = context.runtime.now();
+    while let Some(next) = next_to_hold(context, &holders) {
+        let holding = holds(context, next, slot).await;
+        if holding == Holding::Holds {
+            holders.insert(next);
+            continue;
+        }
+        if !published.is(|it| it.is_live(next)) {
+            continue;
+        }
+        let now = context.runtime.now();
+        let (_, since) = refused.filter(|(it, _)| *it == next).unwrap_or((next, now));
+        let is_fetching = holding == Holding::Fetches;
+        refused = Some((next, if is_fetching { now } else { since }));
+        if published.is(|it| it.status.has_quorum) {
+            quorum_seen_at = now;
+        }
+        // Without a quorum, no member can confirm that its state is current.
+        let is_late = now.since(since) >= APPLY_TIMEOUT
+            || now.since(since.max(quorum_seen_at)) >= context.leave_timeout;
+        let is_hopeless = match is_fetching {
+            true => nobody_can_send(context, slot).await,
+            false => is_late,
+        };
+        if is_hopeless || holding == Holding::CannotStore || now.since(began) >= limit {
+            let (name, node) = (slot.name.clone(), next.node);
+            return Err(Refusal::StateMissing { name, node });
+        }
+        context.runtime.sleep(CHECK_INTERVAL).await;
+    }
+    // All other voters are down, and may lack the state when they return.
+    if let Some(node) = dependent_voter(context).filter(|_| holders.is_empty()) {
+        let name = slot.name.clone();
+        return Err(Refusal::StateMissing { name, node });
+    }
+    Ok(())
 }
 
 /// Whether this node votes and cannot send its state, while all other voters lack that state.

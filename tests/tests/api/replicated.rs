@@ -1060,6 +1060,7 @@ struct KeptApart {
     gate: async_channel::Receiver<()>,
     /// Its `snapshot` reports and waits, too.
     gates_snapshot: bool,
+    gates_sync: bool,
 }
 
 impl KeptApart {
@@ -1073,6 +1074,7 @@ impl KeptApart {
             begun,
             gate,
             gates_snapshot: false,
+            gates_sync: false,
         }
     }
 
@@ -1102,6 +1104,9 @@ impl StateOnDisk for KeptApart {
     }
 
     fn sync(&self) -> io::Result<()> {
+        if self.gates_sync {
+            self.wait_at_gate();
+        }
         Ok(())
     }
 
@@ -1123,6 +1128,110 @@ impl StateOnDisk for KeptApart {
         self.count = u64::from_le_bytes(count);
         Ok(())
     }
+}
+
+/// One after the other, dozens of states would take longer than an operator's call may.
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_leaves_has_all_states_synced_at_once() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (runtime, test_cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
+    let stays = test_cluster.started::<TokioRuntime>(1, 1).await;
+    let leaves = test_cluster.started::<TokioRuntime>(2, 1).await;
+    let joined = leaves.join_cluster(Vec::from_iter(stays.local_addr()));
+    joined.await.expect("it joins");
+    let ((begun, has_begun), (open, gate)) =
+        (async_channel::unbounded(), async_channel::bounded(1));
+    for manager in [&stays, &leaves] {
+        for name in ["orders", "users"] {
+            let mut state = KeptApart::new(0, begun.clone(), gate.clone());
+            state.gates_sync = manager.me() == stays.me();
+            let opened = manager.replicated_on_disk(name, state).await;
+            opened.expect("it runs");
+        }
+    }
+    let both_sync = async move {
+        for _ in 0..2 {
+            let begun = with_timeout(&runtime, "a sync", has_begun.recv()).await;
+            begun.expect("the states run");
+        }
+        drop(open);
+        has_begun
+    };
+    let (left, _listens) = futures_lite::future::zip(leaves.leave(), both_sync).await;
+    assert_eq!(left, Ok(()));
+}
+
+/// A state on disk that is just small enough for a snapshot.
+struct Medium;
+
+impl StateMachine for Medium {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, _: Entry<()>) {}
+}
+
+impl StateOnDisk for Medium {
+    fn applied(&self) -> io::Result<LogIndex> {
+        Ok(LogIndex(0))
+    }
+
+    fn commit(&mut self, _: LogIndex) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        Ok(15 << 20)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(io::Cursor::new(vec![0; 15 << 20])))
+    }
+
+    fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn states_on_disk_that_fit_no_snapshot_together_do_not_make_the_log_grow() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let test_cluster = TestCluster::new(directory.path());
+    let builder = test_cluster.node::<TokioRuntime>(1, 1);
+    let manager = builder.build().await.expect("a node");
+    manager.start().await.expect("it starts");
+    for shard in 0..9 {
+        let name = format!("shard-{shard}");
+        let state = manager.replicated_on_disk(&name, Medium).await;
+        state.expect("it runs").apply(()).await.expect("a quorum");
+    }
+    // A backup asks for a snapshot.
+    let names = [format!("operator-anna.{CLUSTER}.quorate")];
+    let identity = test_cluster.authority.certificates_for(&names).identity();
+    let address = [manager.local_addr().expect("it listens")];
+    let operator = Client::<TokioRuntime>::connect(&identity, address).await;
+    let operator = operator.expect("connected");
+    let first = operator.backup().await;
+    assert_matches!(first, Err(Error::Refused(Refusal::Invalid(Refused::Full))));
+    let is_kept_apart = async {
+        while !matches!(
+            operator.backup().await,
+            Err(Error::TooLargeForBackup { .. })
+        ) {
+            // The node tries no second snapshot of the same entry.
+            assert!(manager.propose(Command::Barrier).await.is_ok());
+        }
+    };
+    with_timeout(&TokioRuntime::default(), "a snapshot", is_kept_apart).await;
+    assert_eq!(manager.get_all_metrics().node.raft.snapshots_taken, 1);
+
+    manager.shutdown().await;
+    let survivor = test_cluster.node::<TokioRuntime>(1, 1).examine().await;
+    assert_eq!(survivor.expect("a log").kept_apart.len(), 9);
 }
 
 /// One of three voters with a [`KeptApart`].
@@ -2834,9 +2943,18 @@ async fn client_learns_why_a_state_has_halted_on_all_nodes() {
 }
 
 #[test]
-fn questions_to_a_state_on_disk_leave_a_blocking_thread_for_the_log() {
+fn questions_to_states_on_disk_leave_a_blocking_thread_for_the_log() {
+    block_questions(1, 16);
+    block_questions(9, 128);
+}
+
+/// Asks 30 questions of each state, which block. Only `answered` of them may get a thread.
+fn block_questions(states: usize, answered: usize) {
     let mut process = tokio::runtime::Builder::new_current_thread();
-    let process = process.enable_all().max_blocking_threads(20).build();
+    let process = process
+        .enable_all()
+        .max_blocking_threads(answered + 4)
+        .build();
     process.expect("a runtime").block_on(async {
         let directory = tempfile::tempdir().expect("a directory");
         let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
@@ -2844,19 +2962,24 @@ fn questions_to_a_state_on_disk_leave_a_blocking_thread_for_the_log() {
         leader(&node).await;
         let ((begun, has_begun), (open, gate)) =
             (async_channel::unbounded(), async_channel::bounded(1));
-        let state = KeptApart::new(0, begun, gate);
-        let state = node.replicated_on_disk("c", state).await.expect("it runs");
-        state.answer(|state, (): ()| {
-            state.begun.try_send(()).expect("it is unbounded");
-            let _closed = futures_lite::future::block_on(state.gate.recv());
-        });
+        let names = Vec::from_iter((0..states).map(|it| format!("shard-{it}")));
+        for name in &names {
+            let state = KeptApart::new(0, begun.clone(), gate.clone());
+            let state = node.replicated_on_disk(name, state).await.expect("it runs");
+            state.answer(|state, (): ()| state.wait_at_gate());
+        }
+        let client = [format!("client-billing.{CLUSTER}.quorate")];
+        let identity = cluster.authority.certificates_for(&client).identity();
         let mut remotes = Vec::new();
         for _ in 0..30 {
-            remotes.push(remote::<_, KeptApart>(&cluster, &node).await);
+            let client = Client::<TokioRuntime>::connect(&identity, node.local_addr()).await;
+            let client = client.expect("connected");
+            let remote = |name: &String| client.replicated::<KeptApart>(name).expect("a name");
+            remotes.extend(names.iter().map(remote));
         }
         let asked = all_of(remotes.iter().map(|it| it.ask::<(), ()>(())));
         let commit = async move {
-            for _ in 0..16 {
+            for _ in 0..answered {
                 has_begun.recv().await.expect("a question");
             }
             for _ in 0..10 {
@@ -2867,6 +2990,6 @@ fn questions_to_a_state_on_disk_leave_a_blocking_thread_for_the_log() {
             (node, has_begun)
         };
         let (answers, _running) = futures_lite::future::zip(asked, commit).await;
-        assert_eq!(answers, vec![Ok(()); 30]);
+        assert_eq!(answers, vec![Ok(()); 30 * states]);
     });
 }

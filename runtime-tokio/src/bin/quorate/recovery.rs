@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_tokio::core::quorum::{self, Verdict};
 use quorate_tokio::core::voters::Voters;
-use quorate_tokio::id::Generation;
+use quorate_tokio::id::{Generation, MachineName};
 use quorate_tokio::{
     Backup, Builder, ClusterNetworkManager, DATA_DIRECTORY, LOCK_FILE, NodeId, Survivor,
 };
@@ -122,13 +122,27 @@ pub(crate) async fn recover(options: &RecoverOptions) -> Result<String> {
     refuse_root(home)?;
     stopped(home).recover().await?;
     let (node, index, home) = (best.node, best.index, home.display());
+    let first = match best.kept_apart.is_empty() {
+        true => format!("move away the files of {node}'s states on disk"),
+        false => format!(
+            "check that no state named above is beyond entry {index}, and move away the files of \
+             {node}'s other states on disk"
+        ),
+    };
     writeln!(
         text,
-        "Done. First move away the states on disk that never had more than 16 MiB, and check that \
-         no state on disk of {node} is beyond entry {index} ({STATE_AHEAD}). Then start {node} \
-         with the home {home}. {OTHERS}"
+        "Done. First {first} ({STATE_AHEAD}). Then start {node} with the home {home}. {OTHERS}"
     )?;
     Ok(text)
+}
+
+/// Names the states whose files a recovered node needs, after a space; nothing if there are none.
+fn keep_files(kept_apart: &[MachineName]) -> String {
+    let names = Vec::from_iter(kept_apart.iter().map(|it| format!("`{it}`"))).join(", ");
+    match kept_apart.is_empty() {
+        true => String::new(),
+        false => format!(" Keep the files of {names}: the log cannot build these states again."),
+    }
 }
 
 /// Refuses survivors of different clusters, bootstraps or generations. They reject each other, so
@@ -172,12 +186,13 @@ fn refuse_mixed(survivors: &[&Survivor], best: &Survivor) -> Result<()> {
 fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
     let here: BTreeSet<NodeId> = survivors.iter().map(|it| it.node).collect();
     let majority = best.voters.tally(|node| Some(here.contains(&node)));
+    let keep = keep_files(&best.kept_apart);
     if best.voters.is_only(best.node) && best.generation > Generation::default() {
         let node = best.node;
         return Err(format!(
             "{node} was already recovered or restored: start it. If it has not run since, first \
              move away its files of states on disk after `restore`, or check them after `recover` \
-             ({STATE_AHEAD}). {OTHERS}"
+             ({STATE_AHEAD}).{keep} {OTHERS}"
         )
         .into());
     }
@@ -231,7 +246,7 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
     writeln!(
         text,
         "{best} becomes the only voter of a new generation of the cluster. It refuses every other \
-         node until that node has an empty data directory."
+         node until that node has an empty data directory.{keep}"
     )?;
     if is_witness {
         writeln!(
@@ -306,5 +321,11 @@ mod tests {
             let found = could_decide(voters, &set(&missing));
             assert_eq!(found, decide, "{missing:?} of {voters}");
         }
+    }
+
+    #[test]
+    fn states_that_the_log_cannot_build_again_are_named_and_kept() {
+        let names = ["orders", "users"].map(|it| MachineName::new(it).unwrap());
+        assert!(keep_files(&names).contains("Keep the files of `orders`, `users`:"));
     }
 }
