@@ -782,7 +782,10 @@ impl Node {
             let is_live = members.iter().any(|it| it.node == to && it.state.is_live());
             Ok::<_, Failure>(to != self.me && !is_live)
         };
-        while self.decided().orders.contains_key(&to) {
+        while let Some(&pending) = self.decided().orders.get(&to) {
+            if pending != order {
+                return Err(format!("a later order to {to} has replaced this one").into());
+            }
             if is_down().await? {
                 // Otherwise the node would run the order whenever it returns.
                 let outcome = match self.decisions.apply(Decision::Done(to)).await {
@@ -816,8 +819,15 @@ impl Node {
                 self.change(|it| it.state = State::Creating);
                 self.server.stop().await;
                 self.server.stop_unmanaged().await?;
-                self.while_primary_stays(decided, self.copy_from(primary))
-                    .await?;
+                let given_up = async {
+                    while self.decided().orders.get(&self.me) != Some(&Order::Restart) {
+                        sleep(TICK).await;
+                    }
+                };
+                tokio::select! {
+                    copied = self.while_primary_stays(decided, self.copy_from(primary)) => copied?,
+                    () = given_up => return Err("gives up the copy for a restart".into()),
+                }
                 self.follow_primary().await?;
             }
         }

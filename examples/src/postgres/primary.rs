@@ -110,6 +110,13 @@ impl Node {
             return;
         }
         if state.holder == Some(self.manager.me()) && state.epoch == held.epoch() {
+            // An operator may have started it by hand during a pause.
+            while !self.server.runs()
+                && let Err(error) = self.server.stop_unmanaged().await
+            {
+                log!("{error}");
+                sleep(TICK).await;
+            }
             // PostgreSQL has certainly stopped, so the next holder need not wait.
             let given_back = async {
                 if let Some(next) = next {
@@ -626,6 +633,10 @@ impl Node {
             let mut have_all = false;
             let stop = async { have_all = self.server.stop_quickly(&names).await };
             self.without_dead_standbys(Some(to), stop).await;
+            if have_all && self.decided().pause.is_some() && logged.len() > 1 {
+                // A standby that was started by hand streams, but cannot answer the successor.
+                self.log(held.epoch(), logged, &[to].into()).await;
+            }
             if have_all {
                 return Ok(true);
             }

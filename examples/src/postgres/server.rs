@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_tokio::NodeId;
@@ -113,8 +113,8 @@ pub(crate) struct Server {
     is_rewound: AtomicBool,
     /// PostgreSQL was started with higher [`LIMITS`] than those of its configuration.
     has_raised_limits: AtomicBool,
-    /// Its replay was paused at the last call of [`Server::needs_higher_limits`].
-    was_paused: AtomicBool,
+    /// Where its replay was paused at the last call of [`Server::needs_higher_limits`], or 0.
+    paused_at: AtomicU64,
     /// When the files of the certificate were changed, as of the last reload that they caused.
     certificates: Mutex<[Option<(i64, i64)>; 3]>,
     /// Why the last call of [`Server::can_reach`] has failed.
@@ -209,7 +209,7 @@ impl Server {
             receiver: AtomicU32::new(0),
             is_rewound: AtomicBool::new(false),
             has_raised_limits: AtomicBool::new(false),
-            was_paused: AtomicBool::new(false),
+            paused_at: AtomicU64::new(0),
             certificates: Mutex::default(),
             connection_error: Mutex::default(),
             is_retired: AtomicBool::new(false),
@@ -388,9 +388,15 @@ impl Server {
 
     /// Whether a standby has just paused its replay because the primary has raised a limit.
     pub(crate) async fn needs_higher_limits(&self, status: &ServerStatus) -> Result<bool, Failure> {
-        let is_new = status.is_replay_paused && !self.was_paused.load(Ordering::SeqCst);
+        // After an operator's pause, it may resume and pause again between two calls.
+        let paused_at = if status.is_replay_paused {
+            status.replayed
+        } else {
+            0
+        };
+        let is_new = status.is_replay_paused && paused_at != self.paused_at.load(Ordering::SeqCst);
         let needs = is_new && !self.missing_limits().await?.is_empty();
-        (self.was_paused).store(status.is_replay_paused && !needs, Ordering::SeqCst);
+        (self.paused_at).store(if needs { 0 } else { paused_at }, Ordering::SeqCst);
         Ok(needs)
     }
 
