@@ -16,7 +16,7 @@ pub use self::area::Area;
 use self::chaos::{Chaos, DRIFT_PPM_MAX, Kind};
 use crate::plan::{
     Change, Crash, CrashPoint, Fault, Hostile, NetworkLinks, NodeCommand, PartitionMember, Plan,
-    RestartOptions, ScheduledFault, Senders, SessionClients, Who,
+    Preset, RestartOptions, ScheduledFault, Senders, SessionClients, Who,
 };
 use crate::scenarios;
 use crate::simulation::EXCLUSIVE;
@@ -28,8 +28,12 @@ const LARGE_CLUSTER_PERMILLE: u16 = 15;
 const SENDERS_PERMILLE: u16 = 200;
 /// Plans per thousand in which the initial voters bootstrap by agreement, as real ones do.
 const AGREED_PERMILLE: u16 = 300;
+/// Swarm plans per thousand, of those with at most seven nodes, that use another preset than `lan`.
+const PRESETS_PERMILLE: u16 = 100;
 /// How long a repaired core runs while the faults of the other nodes persist.
 const CORE_MS: u64 = 16_000;
+/// Most timers of the preset `wan` are three to five times as long as those of `lan`.
+const WAN_SLOWDOWN: u64 = 4;
 
 /// Bounds of queues and of credit, in bytes: from the least that is allowed to the default.
 const QUEUE_BYTES: [u64; 4] = [64 << 10, 128 << 10, 512 << 10, 4 << 20];
@@ -53,6 +57,7 @@ enum Feature {
     Backups,
     Timers,
     Settings,
+    Presets,
 }
 
 impl Feature {
@@ -193,8 +198,7 @@ pub fn expand_for(seed: u64, focus: Option<Area>) -> Plan {
         add_deletions(&mut plan, 400);
         add_backups(&mut plan, 400);
         keep_busy(&mut plan, 100);
-        vary_timers(&mut plan, 150);
-        vary_settings(&mut plan, 200);
+        vary_configuration(&mut plan);
     }
     vary_firewalls(vary_entry_and_exit(plan))
 }
@@ -293,8 +297,7 @@ fn swarm(seed: u64, random: &mut Random) -> Plan {
     add_deletions(&mut plan, 200);
     add_backups(&mut plan, 300);
     keep_busy(&mut plan, 50);
-    vary_timers(&mut plan, 150);
-    vary_settings(&mut plan, 200);
+    vary_configuration(&mut plan);
     plan
 }
 
@@ -438,6 +441,45 @@ fn commands_for(plan: &Plan, feature: Feature, permille: u16) -> Option<(Random,
     let (mut random, nodes) = (feature.random(plan), initial_nodes(plan));
     let last = plan.faults.last().map_or(0, |it| it.at.ms()).max(3_000);
     ((1..=7).contains(&nodes.len()) && random.chance(permille)).then_some((random, nodes, last))
+}
+
+/// Sometimes uses another preset. The other plans may change single keys of `lan`.
+fn vary_configuration(plan: &mut Plan) {
+    let random = &mut Feature::Presets.random(plan);
+    if plan.nodes > 7 || !random.chance(PRESETS_PERMILLE) {
+        vary_timers(plan, 150);
+        vary_settings(plan, 200);
+    } else if random.chance(200) {
+        plan.preset = Preset::Local;
+    } else {
+        spread_over_a_wan(plan, random);
+    }
+}
+
+/// Uses the preset `wan` on a slow network. Everything happens more slowly, too: otherwise most
+/// faults would end before a timer notices them.
+fn spread_over_a_wan(plan: &mut Plan, random: &mut Random) {
+    plan.preset = Preset::Wan;
+    plan.network.latency_min = ms(random.within(1..=40));
+    plan.network.latency_max = plan.network.latency_min.plus(ms(random.within(0..=20)));
+    // A queue of 64 KiB passes megabytes too slowly for `sends_end` at such round trips.
+    plan.settings
+        .retain(|it| it.key != "transport.queue_bytes_max");
+    let slower = |span: Span| Span::from_ns(WAN_SLOWDOWN * span.ns());
+    for scheduled in &mut plan.faults {
+        (scheduled.at, scheduled.lasts) = (slower(scheduled.at), scheduled.lasts.map(slower));
+        if let Fault::Crash(_, crash) = &mut scheduled.fault {
+            crash.restart = crash.restart.map(slower);
+        }
+    }
+    (plan.heal, plan.end) = (plan.heal.map(slower), slower(plan.end));
+    let load = &mut plan.workload;
+    (load.interval, load.transactions) = (slower(load.interval), load.transactions.map(slower));
+    let senders = load.senders.iter_mut().map(|it| &mut it.interval);
+    let sessions = load.sessions.iter_mut().map(|it| &mut it.interval);
+    for interval in senders.chain(sessions).chain([&mut plan.readers.interval]) {
+        *interval = slower(*interval);
+    }
 }
 
 /// Sometimes changes Raft's timers and the lease, as an operator with slow disks or a distant site
