@@ -84,8 +84,9 @@ pub(crate) enum Decision {
     /// By the primary.
     Checkpoint(Checkpoint),
     Order(NodeId, Order),
-    /// By the node that had the order, or by the one that gave it if that node is dead.
-    Done(NodeId),
+    /// By the node that had the order, or by the one that gave it if that node is dead. An order
+    /// that has replaced this one stays.
+    Done(NodeId, Order),
     /// This entry has paused the placement until a time, or has resumed it.
     Pause(LogIndex, Option<SystemTime>),
     /// By an operator: this node counts as the last primary instead of any that was promoted
@@ -119,7 +120,7 @@ impl StateMachine for Decisions {
             }
             Decision::Replayed(standbys) => self.replayed.extend(standbys),
             Decision::Order(node, order) => self.orders.extend([(node, order)]),
-            Decision::Done(node) => self.orders.retain(|it, _| *it != node),
+            Decision::Done(node, order) => self.orders.retain(|to, it| (*to, *it) != (node, order)),
             // Of concurrent commands, the last one to change the placement wins.
             Decision::Pause(entry, _) if entry < self.last_pause => {}
             Decision::Pause(entry, end) => {
@@ -148,6 +149,17 @@ mod tests {
             number,
             command,
         });
+    }
+
+    #[test]
+    fn end_of_an_order_keeps_the_one_that_has_replaced_it() {
+        let (mut decisions, node) = (Decisions::default(), NodeId(2));
+        apply_to(&mut decisions, Decision::Order(node, Order::Restart));
+        apply_to(&mut decisions, Decision::Order(node, Order::Reinitialise));
+        apply_to(&mut decisions, Decision::Done(node, Order::Restart));
+        assert_eq!(decisions.orders.get(&node), Some(&Order::Reinitialise));
+        apply_to(&mut decisions, Decision::Done(node, Order::Reinitialise));
+        assert!(decisions.orders.is_empty());
     }
 
     #[test]

@@ -788,7 +788,7 @@ impl Node {
             }
             if is_down().await? {
                 // Otherwise the node would run the order whenever it returns.
-                let outcome = match self.decisions.apply(Decision::Done(to)).await {
+                let outcome = match self.decisions.apply(Decision::Done(to, order)).await {
                     Ok(()) => "is withdrawn, but may have begun: see `list`".into(),
                     Err(error) => format!("may still run when it returns: {error}"),
                 };
@@ -811,11 +811,14 @@ impl Node {
         decided: &Decisions,
         primary: Option<&Status>,
     ) -> Result<(), Failure> {
-        match (decided.orders.get(&self.me), primary) {
-            (None, _) | (Some(Order::Reinitialise), None) => return Ok(()),
-            (Some(Order::SwitchOver(_)), _) => {}
-            (Some(Order::Restart), _) => self.server.stop().await,
-            (Some(Order::Reinitialise), Some(primary)) => {
+        let Some(&order) = decided.orders.get(&self.me) else {
+            return Ok(());
+        };
+        match (order, primary) {
+            (Order::Reinitialise, None) => return Ok(()),
+            (Order::SwitchOver(_), _) => {}
+            (Order::Restart, _) => self.server.stop().await,
+            (Order::Reinitialise, Some(primary)) => {
                 self.change(|it| it.state = State::Creating);
                 self.server.stop().await;
                 self.server.stop_unmanaged().await?;
@@ -831,7 +834,7 @@ impl Node {
                 self.follow_primary().await?;
             }
         }
-        Ok(self.decisions.apply(Decision::Done(self.me)).await?)
+        Ok(self.decisions.apply(Decision::Done(self.me, order)).await?)
     }
 
     /// Runs the periodic maintenance.

@@ -492,8 +492,8 @@ impl Node {
                 self.start_again(held, &mut waiting).await?;
             }
             let order = decided.orders.get(&self.me);
-            if order.is_some() {
-                self.decisions.apply(Decision::Done(self.me)).await?;
+            if let Some(&order) = order {
+                self.decisions.apply(Decision::Done(self.me, order)).await?;
             }
             match order {
                 // A primary is never reinitialised.
