@@ -26,8 +26,8 @@
 //!   cannot do so while placement is paused. A target for a draining backup is never cancelled for
 //!   another node's trouble. If it fails or is stuck, the leader names another one.
 //! * I6: during a pause a bucket gets a new replica only if a live node certainly has its only
-//!   copy: the other replica has restarted, has left, is dead and removed, or there is none. Such a
-//!   target is dropped.
+//!   copy: the other replica has restarted, has left, is dead and removed, or there is none. The
+//!   leader also drops a target that has ended in one of these ways.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

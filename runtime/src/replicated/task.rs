@@ -52,8 +52,8 @@ const SLICE_BYTES: usize = 64 << 10;
 const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A larger state on disk is stored outside the log's snapshots.
 const SAVED_BYTES_MAX: u64 = 16 << 20;
-/// The same after the states did not fit into a snapshot together. As many as a log may have then
-/// fill half of one.
+/// That limit after a snapshot was too large: 1 MiB. [`MACHINES_MAX`] states of this size fill half
+/// a snapshot.
 const REDUCED_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2 / MACHINES_MAX as u64;
 
 /// How a machine's state is saved and read again.

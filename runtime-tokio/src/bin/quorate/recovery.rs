@@ -191,8 +191,8 @@ fn prospects(survivors: &[&Survivor], best: &Survivor) -> Result<String> {
         let node = best.node;
         return Err(format!(
             "{node} was already recovered or restored: start it. If it has not run since, first \
-             move away its files of states on disk after `restore`, or check them after `recover` \
-             ({STATE_AHEAD}).{keep} {OTHERS}"
+             move away its files of states on disk, except those that you are told to keep: check \
+             those ({STATE_AHEAD}).{keep} {OTHERS}"
         )
         .into());
     }
