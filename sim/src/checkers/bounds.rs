@@ -109,8 +109,6 @@ impl Checkers {
             let all = configs.iter().map(|it| (it.node, slowest - bound));
             Extra(all.collect())
         };
-        // A node that stays down may be suspected only after the heal.
-        checkers.membership_converges.extra_ns = most(time_to_notice).saturating_sub(bound);
         checkers.suspects_may_refute.less_ns =
             suspects_may_refute::TIMEOUT_NS.saturating_sub(least(probe));
 
@@ -293,7 +291,6 @@ mod tests {
             let it = Checkers::of(&plan);
             let moved = [
                 it.state_converges.extra_ns,
-                it.membership_converges.extra_ns,
                 it.leader_steps_down.extra_ns.most(),
                 it.progress.extra_ns,
                 it.core_goes_on.extra_ns,
@@ -304,7 +301,7 @@ mod tests {
                 it.suspects_may_refute.less_ns,
                 it.answered_once.extra_ns.most(),
             ];
-            assert_eq!(moved, [0; 11], "{}", plan.to_text());
+            assert_eq!(moved, [0; 10], "{}", plan.to_text());
             assert!(!it.beliefs_rise.may_forget);
         }
     }
@@ -323,19 +320,6 @@ mod tests {
             turns(preset, ms, true, |it, now| {
                 let digests = [(N1, 7), (N2, 8)].into_iter();
                 it.state_converges.check(now, 5, digests, || Some(now))
-            });
-        }
-    }
-
-    #[test]
-    fn slower_probes_give_member_lists_more_time_only_to_drop_a_node() {
-        const ONE: Peer = Peer { node: N1, boot: 1 };
-        for (preset, ms) in [("preset lan", 25_000), ("preset wan", 105_000)] {
-            turns(preset, ms, true, |it, now| {
-                it.membership_converges.check(now, Some((ONE, &[ONE])), &[])
-            });
-            turns(preset, 25_000, true, |it, now| {
-                it.membership_converges.check(now, Some((ONE, &[])), &[ONE])
             });
         }
     }

@@ -13,8 +13,6 @@ pub const BOUND_NS: u64 = 25_000_000_000;
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
     converged_after: Option<u64>,
-    /// Extra time to notice that a node is down, for the slower probes of this run.
-    pub(super) extra_ns: u64,
 }
 
 impl Checker {
@@ -38,9 +36,8 @@ impl Checker {
             let names: Vec<String> = peers.iter().map(Peer::to_string).collect();
             names.join(" ")
         };
-        let sees_all = truth.iter().all(|it| view.contains(it));
         must!(
-            since_heal <= BOUND_NS + if sees_all { self.extra_ns } else { 0 },
+            since_heal <= BOUND_NS,
             "{} ms after the heal {who} sees [{}] as alive, but [{}] are running",
             since_heal / 1_000_000,
             list(view),
