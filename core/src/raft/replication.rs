@@ -702,7 +702,7 @@ impl Raft {
         if commit <= self.commit {
             return;
         }
-        let (before, threshold) = (self.commit, self.snapshot_threshold());
+        let before = self.commit;
         while self.commit < commit
             && let Some(entry) = self.log.entry(self.commit.next())
         {
@@ -712,7 +712,7 @@ impl Raft {
             self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(bytes);
             let since_snapshot = &mut self.compaction.bytes_since_snapshot;
             *since_snapshot = since_snapshot.saturating_add(bytes);
-            if *since_snapshot >= threshold && self.begin_snapshot() {
+            if self.is_snapshot_due() && self.begin_snapshot() {
                 self.out.push(Output::Committed { up_to: self.commit });
                 self.out.push(Output::SnapshotDue { index: self.commit });
             }

@@ -229,8 +229,15 @@ pub(super) struct Compaction {
 /// catches up by entries. `KEPT_BYTES` limits that when a snapshot was long overdue. A snapshot for
 /// a backup keeps at least as much log as normally lies between two snapshots.
 impl Raft {
+    /// Whether enough has been committed since the last snapshot. Runs for every entry, so it
+    /// computes the threshold only beyond its lower bound.
+    pub(super) fn is_snapshot_due(&self) -> bool {
+        let bytes = self.compaction.bytes_since_snapshot;
+        bytes >= self.config.snapshot_bytes && bytes >= self.snapshot_threshold()
+    }
+
     /// After how many bytes of committed entries the next snapshot is due.
-    pub(super) fn snapshot_threshold(&self) -> usize {
+    fn snapshot_threshold(&self) -> usize {
         let last = self.snapshot.as_ref().map_or(0, |it| it.state().len());
         let retry = REFUSED_BYTES * usize::from(self.compaction.was_too_large);
         let least = self.config.snapshot_bytes.max(last).max(retry);
