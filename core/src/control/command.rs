@@ -353,6 +353,9 @@ impl Command {
                 MachineOperation::Check { .. } => true,
             },
             Command::Placement(PlacementCommand::SetLease { lease, .. }) => *lease <= LEASE_MAX,
+            Command::Placement(PlacementCommand::BeginRestart(schedule)) => {
+                schedule.nodes.len() <= DRAINING_MAX
+            }
             Command::Transactions(command) => command.is_within_bounds(),
             Command::Sessions(command) => command.is_within_bounds(),
             Command::GrantRole { .. }

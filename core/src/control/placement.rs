@@ -464,6 +464,15 @@ mod tests {
         );
     }
 
+    /// Otherwise a follower would try to forward a command that fits into no message.
+    #[test]
+    fn schedule_with_too_many_nodes_is_refused_before_it_is_proposed() {
+        let check = |nodes| crate::control::Command::Placement(schedule(nodes)).check();
+        let nodes = [peer(1, 1); DRAINING_MAX + 1];
+        assert_eq!(check(&nodes[1..]), Ok(()));
+        assert_eq!(check(&nodes), Err(Refused::OutOfBounds));
+    }
+
     #[test]
     fn count_of_restarts_from_a_forged_snapshot_does_not_overflow() {
         let mut state = PlacementState::default();
