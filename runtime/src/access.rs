@@ -1,7 +1,6 @@
 //! Who may connect to this node, and what an operator or a client may do.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::RwLockWriteGuard;
 
 use crate::holder::Holder;
 use crate::link::external::{Authorizer, Operation};
@@ -35,9 +34,15 @@ impl Access {
         self.settings.read().clone()
     }
 
-    /// Locks the TLS settings to change them for new connections.
-    pub(crate) fn settings_mut(&self) -> RwLockWriteGuard<'_, Settings> {
-        self.settings.write()
+    /// Installs TLS settings for new connections. Returns false and does nothing if `known`, from
+    /// which they were made, is no longer in force.
+    pub(crate) fn replace_settings(&self, known: &Settings, renewed: Settings) -> bool {
+        let mut settings = self.settings.write();
+        let is_current = known.is_same(&settings);
+        if is_current {
+            *settings = renewed;
+        }
+        is_current
     }
 
     /// Whether an operator or a client may do something: the table of rights must allow it, and

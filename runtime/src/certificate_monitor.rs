@@ -10,6 +10,7 @@ use crate::config;
 use crate::error::ReloadError;
 use crate::event::ClusterEvent;
 use crate::health::describe_expiry;
+use crate::holder::Name;
 use crate::identity::Identity;
 use crate::link::Connection;
 use crate::link::external::Operation;
@@ -75,7 +76,12 @@ pub(crate) fn reload<S: Runtime>(
     context: &NodeContext<S>,
     identity: &Identity,
 ) -> Result<(), ReloadError> {
-    replace(context, identity, None)?;
+    loop {
+        let known = context.access.settings();
+        if install(context, &known, renew(&context.name, &known, identity)?) {
+            break;
+        }
+    }
     let settings = context.access.settings();
     for connection in context.registry.all() {
         disconnect_if_untrusted(context, &settings, &connection);
@@ -83,26 +89,25 @@ pub(crate) fn reload<S: Runtime>(
     Ok(())
 }
 
-/// Installs a new identity. Returns false and does nothing if `known` is given and is no longer in
-/// force.
-fn replace<S: Runtime>(
-    context: &NodeContext<S>,
-    identity: &Identity,
-    known: Option<&Settings>,
-) -> Result<bool, ReloadError> {
-    if identity.node().as_ref() != Some(&context.name) {
+/// The settings for a new identity of this node. This reads a file, so it must not run under the
+/// lock of the settings: every connection would wait for the disk.
+fn renew(name: &Name, known: &Settings, identity: &Identity) -> Result<Settings, ReloadError> {
+    if identity.node().as_ref() != Some(name) {
         return Err(ReloadError::WrongName {
-            ours: context.name.clone(),
+            ours: name.clone(),
             found: identity.subject().clone(),
         });
     }
-    let mut settings = context.access.settings_mut();
-    if known.is_some_and(|known| !known.is_same(&settings)) {
-        return Ok(false);
+    Ok(known.renewed(identity)?)
+}
+
+/// Returns false and does nothing if `known` is no longer in force.
+fn install<S: Runtime>(context: &NodeContext<S>, known: &Settings, renewed: Settings) -> bool {
+    let is_installed = context.access.replace_settings(known, renewed);
+    if is_installed {
+        *context.identity_error() = None;
     }
-    *settings = settings.renewed(identity)?;
-    *context.identity_error() = None;
-    Ok(true)
+    is_installed
 }
 
 /// Reloads the identity when one of its files has changed. The current identity stays until the
@@ -115,10 +120,14 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
         let Some(source) = known.source.clone() else {
             continue;
         };
-        let name = context.name.clone();
+        let (name, old) = (context.name.clone(), known.clone());
         let reload = move || {
             let home = &source.directory;
-            let load = || (Identity::load(home), config::check(home, &name));
+            let renewed = || {
+                let identity = Identity::load(home).map_err(|it| it.to_string())?;
+                renew(&name, &old, &identity).map_err(|it| it.to_string())
+            };
+            let load = || (renewed(), config::check(home, &name));
             let has_changed = source.has_changed();
             has_changed.map(|has_changed| has_changed.then(load))
         };
@@ -146,14 +155,7 @@ pub(crate) async fn follow_files<S: Runtime>(context: Arc<NodeContext<S>>) {
                 continue;
             }
         };
-        let reloaded = match loaded {
-            Ok(identity) => {
-                let replaced = replace(&context, &identity, Some(&known));
-                replaced.map_err(|error| error.to_string())
-            }
-            Err(error) => Err(error.to_string()),
-        };
-        match reloaded {
+        match loaded.map(|renewed| install(&context, &known, renewed)) {
             Ok(true) => {
                 disconnect_untrusted(&context).await;
                 tracing::info!(%node, "the files of the identity have changed: reloaded");

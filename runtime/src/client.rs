@@ -745,8 +745,8 @@ async fn reload_identity<S: Runtime>(context: &NodeContext<S>) -> Result<(), Str
     };
     let loaded = context.runtime.blocking(load).await.unwrap_or(Ok(None));
     if let Some(identity) = loaded.map_err(|error| error.to_string())? {
-        let renewed = known.renewed(&identity);
-        *context.access.settings_mut() = renewed.map_err(|error| error.to_string())?;
+        let renewed = known.renewed(&identity).map_err(|it| it.to_string())?;
+        context.access.replace_settings(&known, renewed);
     }
     Ok(())
 }

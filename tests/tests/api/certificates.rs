@@ -217,6 +217,30 @@ on_both_runtimes!(
     invalid_identity_changes_nothing,
 );
 
+/// A named pipe stands for a home directory whose disk hangs.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn reload_that_waits_for_the_disk_does_not_block_the_node() {
+    let two = TwoNodes::<quorate_tokio::TokioRuntime>::new().await;
+    let file = two.test_cluster.home(1).join("quorate.toml");
+    let made = std::process::Command::new("mkfifo").arg(&file).status();
+    assert!(made.expect("it runs").success());
+    let identity = two.test_cluster.authority.certificates(1, CLUSTER);
+    std::thread::scope(|scope| {
+        let reload = scope.spawn(|| two.a.reload_identity(&identity.identity()));
+        // This returns once the reload has opened the other end.
+        let pipe = std::fs::File::create(&file).expect("a pipe");
+        let (sender, metrics) = std::sync::mpsc::channel();
+        let node = &two.a;
+        scope.spawn(move || sender.send(node.get_all_metrics().certificate_left_seconds));
+        let answered = metrics.recv_timeout(quorate_tests::cluster::TIMEOUT);
+        drop(pipe);
+        answered.expect("the settings are not locked");
+        reload.join().expect("no panic").expect("it is valid");
+    });
+    two.end().await;
+}
+
 #[tokio::test]
 async fn certificate_is_a_problem_in_its_last_quarter_and_for_at_most_30_days() {
     let directory = tempfile::tempdir().expect("a directory");
