@@ -473,6 +473,7 @@ impl Error {
             | Error::ReplyForgotten { .. }
             | Error::OutcomeUnknown { .. }
             | Error::SessionMoved { .. }
+            | Error::SessionLost { .. }
             | Error::NoSessionBackup
             | Error::WrongAnswer => true,
             Error::NotStarted
@@ -501,7 +502,6 @@ impl Error {
             | Error::NoPage { .. }
             | Error::OtherType { .. }
             | Error::Panicked { .. }
-            | Error::SessionLost { .. }
             | Error::ZeroSequence
             | Error::NotEncodable { .. }
             | Error::CommandTooLarge { .. } => false,
@@ -585,5 +585,12 @@ mod tests {
         let may = |why| Error::Refused(Refusal::Transfer(why)).may_have_happened();
         assert!(may(TransferRefused::TimedOut) && may(TransferRefused::Deposed));
         assert!(!may(TransferRefused::Learner));
+    }
+
+    /// A save whose answer was lost is retransmitted, perhaps after its session has ended.
+    #[test]
+    fn save_to_a_lost_session_may_have_happened() {
+        let session = SessionId(1);
+        assert!(Error::SessionLost { session }.may_have_happened());
     }
 }
