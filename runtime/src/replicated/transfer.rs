@@ -690,22 +690,27 @@ async fn fetch_from<S: Runtime>(
     let mut arriving = context.runtime.blocking(begin).await??;
     let mut parts = VecDeque::new();
     loop {
-        while parts.len() < PARTS_IN_FLIGHT {
-            parts.push_back(ask(context, &peer, Request::Next).await?);
-        }
-        let Some(part) = parts.pop_front() else {
-            return Err(refused());
-        };
         // The host may copy its state when the first byte after the head is read.
         let limit = match arriving.len <= size.head {
             true => COPY_TIMEOUT,
             false => PART_TIMEOUT,
         };
-        let Answer::Part { bytes, sum } = wait(context, voter, part, limit).await? else {
-            return Err(io::Error::other("it aborted the transfer"));
+        let next = async {
+            while parts.len() < PARTS_IN_FLIGHT {
+                parts.push_back(ask(context, &peer, Request::Next).await?);
+            }
+            let part = parts.pop_front().ok_or_else(refused)?;
+            wait(context, voter, part, limit).await
         };
-        let add = move || arriving.add(&bytes).map(|is_whole| (arriving, is_whole));
-        let (added, is_whole) = context.runtime.blocking(add).await??;
+        let next = next.await;
+        // An error ends the download on that thread, too: closing a large file takes long.
+        let add = move || {
+            let Answer::Part { bytes, sum } = next? else {
+                return Err(io::Error::other("it aborted the transfer"));
+            };
+            Ok((arriving.add(&bytes)?, arriving, sum))
+        };
+        let (is_whole, added, sum) = context.runtime.blocking(add).await??;
         if is_whole {
             return context.runtime.blocking(move || added.finish(sum)).await?;
         }
