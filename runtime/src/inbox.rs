@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
 
+use async_channel::Sender;
 use event_listener::{Event, EventListener};
 use futures_lite::stream::unfold;
 use futures_lite::{Stream, StreamExt};
@@ -33,7 +34,8 @@ use crate::error::Error;
 use crate::holder::Holder;
 use crate::link::peer::Peer;
 use crate::link::reassembly::SessionGeneration;
-use crate::message::{Incoming, Serving};
+use crate::link::requests::Answered;
+use crate::message::{Incoming, Reply, Serving};
 use crate::runtime::{Clock, Runtime};
 use crate::stream::IncomingStream;
 use crate::sync::Mutex;
@@ -404,6 +406,12 @@ impl Inbox {
             len if len > max => Err(Error::TooLarge { len, max }),
             _ => Ok(()),
         }
+    }
+
+    /// The reply to a request of this node to itself. It has the same limit as any other.
+    pub(crate) fn reply_to_self(&self, answer: Sender<Answered>) -> Reply {
+        let bytes_max = self.queue.config.message_bytes_max;
+        Reply::to_self(self.serving().clone(), answer, bytes_max)
     }
 
     /// Enqueues a message of this node to itself. Returns it if the inbox is full or closed.

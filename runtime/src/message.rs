@@ -12,7 +12,7 @@ use quorate_core::fixed::Permille;
 use quorate_core::id::{LogIndex, NodeId};
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
-use quorate_core::transport::Priority;
+use quorate_core::transport::{Priority, REPLY_PREFIX_BYTES};
 
 use crate::error::Error;
 use crate::holder::Holder;
@@ -183,7 +183,11 @@ enum Route {
         id: u64,
         round: Parity,
     },
-    Own(Sender<Answered>, Parity),
+    Own {
+        answer: Sender<Answered>,
+        bytes_max: usize,
+        round: Parity,
+    },
 }
 
 impl Reply {
@@ -204,8 +208,16 @@ impl Reply {
         Reply { route, serving }
     }
 
-    pub(crate) fn to_self(answer: Sender<Answered>, serving: Arc<Serving>) -> Reply {
-        let route = Some(Route::Own(answer, serving.on_request()));
+    pub(crate) fn to_self(
+        serving: Arc<Serving>,
+        answer: Sender<Answered>,
+        bytes_max: usize,
+    ) -> Reply {
+        let route = Some(Route::Own {
+            answer,
+            bytes_max,
+            round: serving.on_request(),
+        });
         Reply { route, serving }
     }
 
@@ -249,9 +261,17 @@ impl Reply {
                 let sent = peer.send_reply(generation, priority, id, body);
                 (sent.map_err(|it| Error::of_submit(it, peer.node())), round)
             }
-            Some(Route::Own(answer, round)) => {
-                let _requester_gone = answer.try_send(Answered::from_body(&body));
-                (Ok(()), round)
+            Some(Route::Own {
+                answer,
+                bytes_max: max,
+                round,
+            }) => {
+                let (answered, sent) = match body.len().saturating_sub(REPLY_PREFIX_BYTES) {
+                    len if len > max => (Answered::Unanswered, Err(Error::TooLarge { len, max })),
+                    _ => (Answered::from_body(&body), Ok(())),
+                };
+                let _requester_gone = answer.try_send(answered);
+                (sent, round)
             }
             None => return Ok(()),
         };

@@ -89,7 +89,7 @@ pub use handshake::{Hello, LogOrigin, VersionRange};
 pub use link::Link;
 pub use replies::{Reply, WAITING_REPLY_BYTES_MAX};
 use serde::{Deserialize, Serialize};
-pub use session::{Lost, Session, Stall};
+pub use session::{Lost, REPLY_PREFIX_BYTES, Session, Stall};
 pub use stats::{PathMeasurement, SessionStats, Stats};
 pub use traffic::{FIRST_WAITERS, Outcome, Traffic, TrafficOutput, WaiterKey};
 

@@ -46,7 +46,7 @@ const PREFIX_BYTES_MAX: usize = 16;
 const SERVICE_BYTES_MAX: usize = 512 * 1024;
 /// The owner puts a status and a load report before the host's bytes of a reply. They do not count
 /// against `message_bytes_max`.
-const REPLY_PREFIX_BYTES: usize = 5;
+pub const REPLY_PREFIX_BYTES: usize = 5;
 
 // In the code of a data frame; 0 means bytes of the stream.
 /// Opens a stream. The body is its length, 0 if unknown.

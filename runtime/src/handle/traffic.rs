@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::link::connecting;
 use crate::link::peer::{Call, Peer};
 use crate::link::requests::{Answered, Confirmation};
-use crate::message::{Incoming, Reply};
+use crate::message::Incoming;
 use crate::metrics::Metrics;
 use crate::node_context::NodeContext;
 use crate::runtime::Runtime;
@@ -300,7 +300,7 @@ impl<S: Runtime> ClusterNetworkManager<S> {
         let (answer, answered) = async_channel::bounded(1);
         let own = Incoming {
             deadline: Some(deadline),
-            reply: Some(Reply::to_self(answer, self.inner.inbox.serving().clone())),
+            reply: Some(self.inner.inbox.reply_to_self(answer)),
             ..self.own_message(priority, payload)
         };
         if let Err(refused) = self.inner.inbox.offer(own) {

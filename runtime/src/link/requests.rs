@@ -10,7 +10,7 @@ use quorate_core::fixed::Permille;
 use quorate_core::id::NodeId;
 use quorate_core::payload::Payload;
 use quorate_core::time::Time;
-use quorate_core::transport::Outcome;
+use quorate_core::transport::{Outcome, REPLY_PREFIX_BYTES};
 
 use crate::error::Error;
 use crate::inbox::usage::Charge;
@@ -65,7 +65,7 @@ impl Answered {
     /// The body of [`Answered::Reply`], without a [`Payload`] in between.
     pub(crate) fn body_of_reply(payload: &[u8], Report { pending, busy }: Report) -> Vec<u8> {
         let ([p0, p1], [b0, b1]) = (pending.to_le_bytes(), busy.get().to_le_bytes());
-        let mut body = Vec::with_capacity(payload.len() + 5);
+        let mut body = Vec::with_capacity(payload.len() + REPLY_PREFIX_BYTES);
         body.extend_from_slice(&[REPLY, p0, p1, b0, b1]);
         body.extend_from_slice(payload);
         body

@@ -868,13 +868,16 @@ async fn request_ends_when_its_reply_is_too_long() {
     let class = MessagePriority::Normal;
     assert_eq!(pair.send(class, text(1)).await, Ok(()));
     pair.next().await;
-    let answering = async {
-        let asked = pair.b.messages().next().await.expect("it runs");
-        let reply = asked.reply.expect("a request");
-        reply.send(text(3 << 20)).expect_err("too long");
-    };
-    let (answer, ()) = zip(pair.a.request(B, "?", class, TIMEOUT), answering).await;
-    assert_eq!(answer, Err(Error::Unanswered { target: B }));
+    for requester in [&pair.a, &pair.b] {
+        let answering = async {
+            let asked = pair.b.messages().next().await.expect("it runs");
+            let (reply, max) = (asked.reply.expect("a request"), 2 << 20);
+            let len = max + 1;
+            assert_eq!(reply.send(vec![0; len]), Err(Error::TooLarge { len, max }));
+        };
+        let (answer, ()) = zip(requester.request(B, "?", class, TIMEOUT), answering).await;
+        assert_eq!(answer, Err(Error::Unanswered { target: B }));
+    }
     pair.end().await;
 }
 
