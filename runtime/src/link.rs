@@ -3,10 +3,10 @@
 //!
 //! A sender passes its message to the [`Peer`], whose session outlives connections, and returns;
 //! the writer encrypts what the link transmits. The reader decrypts incoming bytes in place and
-//! passes on the link's outputs. I1: no lock is held across an await, no user code runs under one,
-//! and a connection's lock is taken before its peer's. I2: bytes leave in the order in which TLS
-//! made them, because they are made under the lock. I3: a message of a peer's host is in the inbox
-//! before its acknowledgement can be transmitted.
+//! passes on the link's outputs. I1: no lock is held across an await, no user code but wakers runs
+//! under one, and a connection's lock is taken before its peer's. I2: bytes leave in the order in
+//! which TLS made them, because they are made under the lock. I3: a message of a peer's host is in
+//! the inbox before its acknowledgement can be transmitted.
 
 pub(crate) mod connecting;
 mod connection_task;
