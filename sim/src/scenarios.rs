@@ -116,7 +116,7 @@ mod tests {
             let heal = one.heal.expect("a heal");
             assert!(one.faults.iter().all(|scheduled| scheduled.at < heal));
             for seed in 0..200 {
-                assert_eq!(it.plan(seed).seed, seed);
+                assert_eq!(scenario.plan(seed).map(|plan| plan.seed), Ok(seed));
             }
         }
     }

@@ -239,15 +239,15 @@ fn soak_saves_a_failure_at_once_and_reports_one_that_it_cannot_save() {
         soak.args([
             "soak",
             "-j1",
-            "--mutant",
-            "answers-twice",
+            "--seeds=100",
+            "--mutant=answers-twice",
             "--failures",
             limit,
         ]);
         soak.current_dir(&directory).stdout(Stdio::piped());
         soak.stderr(Stdio::piped()).spawn().expect("it starts")
     };
-    // This soak reports its progress after 100 of 1000 seeds.
+    // This soak reports its progress after 10 seeds.
     let mut long = soak("1000");
     let progress = long.stderr.as_mut().expect("piped").read_exact(&mut [0]);
     progress.and(long.kill()).and(long.wait()).expect("it ran");
