@@ -61,7 +61,7 @@ enum Name {
     Balance,
     /// A new node that fetches a large state on disk, while clients write: `--mib 1024`.
     CatchUp,
-    /// How long clients wait when a leader is lost: `--seeds 1000` in simulated time, and processes.
+    /// How long clients wait when a leader is lost: `--seeds 1000` simulated, and processes.
     Failover,
     /// What health costs, and how fast its endpoints answer.
     Health,
@@ -75,7 +75,7 @@ enum Name {
     Raft,
     /// A node with the flight recorder beside one without.
     Recorder,
-    /// The tables of generated statements: right answers and speed. `--full` prints what is not right.
+    /// The tables of generated statements: right answers and speed. `--full` prints the wrong ones.
     Sql,
     /// Replicated state in three processes, beside etcd: `--seconds 3` or more, on a quiet machine.
     State,

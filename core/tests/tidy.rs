@@ -47,7 +47,7 @@ const LAYERS: [&[&str]; 7] = [
 const LINE_CHARS_MAX: usize = 100;
 
 /// Words that must not appear in the code of `core`, and why.
-const BANNED: [(&str, &str); 9] = [
+const BANNED: [(&str, &str); 8] = [
     ("HashMap", "its order is not deterministic"),
     ("HashSet", "its order is not deterministic"),
     ("std::time", "time is passed in"),
@@ -56,33 +56,15 @@ const BANNED: [(&str, &str); 9] = [
     ("f64", "scores are integers"),
     ("f32", "scores are integers"),
     ("todo!", "nothing is called done before it is"),
-    ("#[ignore]", "a test that is not run proves nothing"),
 ];
 
 fn layer(module: &str) -> Option<usize> {
     LAYERS.iter().position(|modules| modules.contains(&module))
 }
 
-/// The modules of this crate that a source text names after `crate::`.
-fn imports(source: &str) -> Vec<String> {
-    let mut modules = Vec::new();
-    for (at, _) in source.match_indices("crate::") {
-        let rest = &source[at + "crate::".len()..];
-        if let Some(group) = rest.strip_prefix('{') {
-            let group = &group[..group.find('}').unwrap_or(group.len())];
-            let heads = group
-                .split(',')
-                .map(|item| item.trim().split("::").next().unwrap_or(""));
-            modules.extend(heads.filter(|head| !head.is_empty()).map(str::to_string));
-        } else if !rest.starts_with("wire::codec") {
-            let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            modules.push(rest[..end.unwrap_or(rest.len())].to_string());
-        }
-    }
-    modules
-}
-
-fn upward_imports(module: &str, source: &str) -> Vec<String> {
+/// The modules of the core that a file imports against the layers. `path` is like `raft::log`.
+fn upward_imports(path: &str, source: &str) -> Vec<String> {
+    let module = path.split("::").next().unwrap_or(path);
     let own = layer(module);
     let sideways = matches!(own, Some(0 | 4));
     let allowed = |name: &str| {
@@ -93,95 +75,128 @@ fn upward_imports(module: &str, source: &str) -> Vec<String> {
             || reads_members
             || theirs.is_some() && (theirs < own || sideways && theirs == own)
     };
-    imports(source)
-        .into_iter()
+    // In the tests at the end of a file, `super` is that file.
+    let (code, tests) = source.split_at(without_tests(source).len());
+    let imported = [
+        own_paths(path, code),
+        own_paths(&format!("{path}::tests"), tests),
+    ];
+    let imported = imported.into_iter().flatten();
+    imported
+        .filter(|names| !names.starts_with(&["wire".into(), "codec".into()]))
+        .filter_map(|names| names.into_iter().next())
         .filter(|name| !allowed(name))
         .collect()
 }
 
-/// The text before the tests.
+/// The text before the tests at the end of a file. A declaration `mod tests;` does not end it.
 fn without_tests(source: &str) -> &str {
-    source
-        .find("#[cfg(test)]\nmod tests")
-        .map_or(source, |at| &source[..at])
+    let opens_module = |line: &str| line.contains("mod ") && line.ends_with('{');
+    let mut starts = source.match_indices("#[cfg(test)]\n").map(|(at, _)| at);
+    let tests = starts.find(|at| source[*at..].lines().nth(1).is_some_and(opens_module));
+    &source[..tests.unwrap_or(source.len())]
 }
 
-fn sources(dir: &Path) -> Vec<PathBuf> {
+/// The Rust files below a directory of the repository, each with its text.
+fn sources(directory: impl AsRef<Path>) -> Vec<(PathBuf, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut files = Vec::new();
-    for entry in fs::read_dir(dir).expect("the source directory is readable") {
-        let path = entry.expect("the entry is readable").path();
-        if path.is_dir() {
-            files.extend(sources(&path));
+    for entry in fs::read_dir(root.join(&directory)).expect("the directory is readable") {
+        let name = entry.expect("the entry is readable").file_name();
+        let path = directory.as_ref().join(&name);
+        if root.join(&path).is_dir() && name != "target" {
+            files.extend(sources(path));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            files.push(path);
+            let text = fs::read_to_string(root.join(&path)).expect("text");
+            files.push((path, text));
         }
     }
     files.sort();
     files
 }
 
-/// Every source file of the workspace, with its text.
-fn workspace() -> Vec<(PathBuf, String)> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+/// Every Rust file of the repository.
+fn all_sources() -> Vec<(PathBuf, String)> {
     let crates = [
+        "benches",
         "core",
-        "runtime",
-        "runtime-tokio",
-        "runtime-smol",
-        "sim",
         "examples",
+        "fuzz",
+        "runtime",
+        "runtime-smol",
+        "runtime-tokio",
+        "sim",
         "tests",
     ];
-    let files = crates
-        .iter()
-        .flat_map(|name| sources(&root.join(name).join("src")));
-    files
-        .map(|path| (path.clone(), fs::read_to_string(&path).expect("text")))
-        .collect()
+    crates.iter().flat_map(sources).collect()
 }
 
-fn core_module(path: &Path) -> Option<String> {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("..")
-        .join("core")
-        .join("src");
-    let inner = path.strip_prefix(src).ok()?;
-    let head = inner.components().next()?.as_os_str().to_str()?;
-    Some(head.trim_end_matches(".rs").to_string())
+/// The text of each module below a crate's `src`, by its path: `raft`, `raft::log`.
+fn modules(src: &str) -> BTreeMap<String, String> {
+    let named = sources(src).into_iter().map(|(file, text)| {
+        let path = file.strip_prefix(src).expect("inside").with_extension("");
+        let path = path.to_string_lossy().replace(MAIN_SEPARATOR, "::");
+        (path.trim_end_matches("::mod").to_owned(), text)
+    });
+    named.collect()
 }
 
 #[test]
 fn modules_import_only_lower_layers() {
-    let mut seen = 0;
-    for (path, source) in workspace() {
-        let Some(module) = core_module(&path).filter(|module| module != "lib") else {
-            continue;
-        };
-        assert!(layer(&module).is_some(), "{module} is in no layer");
-        let upward = upward_imports(&module, &source);
-        assert!(upward.is_empty(), "{} imports {upward:?}", path.display());
-        seen += 1;
+    let mut modules = modules("core/src");
+    modules.remove("lib").expect("the core is there");
+    for (path, source) in modules {
+        let module = path.split("::").next().unwrap_or(&path);
+        assert!(layer(module).is_some(), "{module} is in no layer");
+        let upward = upward_imports(&path, &source);
+        assert!(upward.is_empty(), "{path} imports {upward:?}");
     }
-    assert!(seen > 20, "only {seen} files were found");
 }
 
-/// The paths in a text that begin within the crate; `use super::{a, b::C};` has two.
-fn own_paths(code: &str) -> Vec<String> {
-    let in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+fn is_in_path(c: char) -> bool {
+    c.is_alphanumeric() || c == '_' || c == ':'
+}
+
+/// The paths within the crate that the code of `module` names, each from the crate's root.
+fn own_paths(module: &str, code: &str) -> Vec<Vec<String>> {
     let heads = ["crate::", "super::", "self::"].into_iter();
     let mut paths = Vec::new();
     for (at, _) in heads.flat_map(|head| code.match_indices(head)) {
-        if code[..at].ends_with(in_path) {
-            continue;
+        if !code[..at].ends_with(is_in_path) {
+            expand("", &code[at..], &mut paths);
         }
-        let rest = code[at..].trim_start_matches(in_path);
-        let path = &code[at..code.len() - rest.len()];
-        let group = rest.strip_prefix('{').and_then(|it| it.split('}').next());
-        let items = group.unwrap_or_default().trim_end_matches([',', '\n']);
-        let items = items.split(',').map(str::trim);
-        paths.extend(items.map(|item| path.to_owned() + item));
     }
-    paths
+    let resolve = |path: String| {
+        let mut names: Vec<String> = module.split("::").map(str::to_owned).collect();
+        for name in path.split("::") {
+            match name {
+                "crate" => names.clear(),
+                "self" => {}
+                "super" => drop(names.pop()),
+                name => names.push(name.to_owned()),
+            }
+        }
+        names
+    };
+    paths.into_iter().map(resolve).collect()
+}
+
+/// Adds the paths of the tree that `code` begins with: `a::{b, c::{D, E}}` has three. Returns the
+/// rest of the code.
+fn expand<'a>(prefix: &str, code: &'a str, paths: &mut Vec<String>) -> &'a str {
+    let rest = code.trim_start_matches(is_in_path);
+    let path = prefix.to_owned() + &code[..code.len() - rest.len()];
+    let Some(mut rest) = rest.strip_prefix('{').filter(|_| path.ends_with("::")) else {
+        paths.push(path);
+        return rest;
+    };
+    loop {
+        rest = rest.trim_start_matches([',', ' ', '\n']);
+        if rest.is_empty() || rest.starts_with('}') {
+            return rest.strip_prefix('}').unwrap_or(rest);
+        }
+        rest = expand(&path, rest, paths).trim_start_matches(|c| !matches!(c, ',' | '}'));
+    }
 }
 
 /// The files that a module imports from.
@@ -189,16 +204,7 @@ fn imported_files(module: &str, files: &BTreeMap<String, String>) -> BTreeSet<St
     let lines = without_tests(&files[module]).lines();
     let code = lines.filter(|line| !line.trim_start().starts_with("//"));
     let mut imported = BTreeSet::new();
-    for path in own_paths(&code.collect::<Vec<_>>().join("\n")) {
-        let mut names: Vec<&str> = module.split("::").collect();
-        for name in path.split("::") {
-            match name {
-                "crate" => names.clear(),
-                "self" => {}
-                "super" => drop(names.pop()),
-                name => names.push(name),
-            }
-        }
+    for mut names in own_paths(module, &code.collect::<Vec<_>>().join("\n")) {
         while !names.is_empty() && !files.contains_key(&names.join("::")) {
             names.pop();
         }
@@ -226,19 +232,20 @@ fn import_cycles(files: &BTreeMap<String, String>) -> BTreeMap<String, BTreeSet<
 
 #[test]
 fn files_of_the_runtime_import_each_other_without_cycles() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../runtime/src");
-    let mut files = BTreeMap::new();
-    for path in sources(&src) {
-        let module = path.strip_prefix(&src).expect("inside").with_extension("");
-        let module = module.to_string_lossy().replace(MAIN_SEPARATOR, "::");
-        files.insert(module, fs::read_to_string(&path).expect("text"));
+    assert_eq!(import_cycles(&modules("runtime/src")), BTreeMap::new());
+}
+
+#[test]
+fn no_test_is_ignored() {
+    for (path, source) in all_sources() {
+        let ignores = |line: &str| line.trim_start().starts_with("#[ignore");
+        assert!(!source.lines().any(ignores), "{}", path.display());
     }
-    assert_eq!(import_cycles(&files), BTreeMap::new());
 }
 
 #[test]
 fn lines_are_short() {
-    for (path, source) in workspace() {
+    for (path, source) in all_sources() {
         let path = path.display();
         for (number, line) in source.lines().enumerate() {
             let chars = line.chars().count();
@@ -266,15 +273,11 @@ fn every_listed_test_exists() {
         "tests/tests",
         "sim/tests",
     ];
-    let files = places.map(|it| root.join(it));
-    let files = files.iter().flat_map(|directory| sources(directory));
-    let sources: Vec<String> = files
-        .map(|path| fs::read_to_string(&path).expect("text"))
-        .collect();
+    let files: Vec<_> = places.iter().flat_map(sources).collect();
     assert!(listed.len() > 30, "only {} scenarios", listed.len());
     for name in listed {
         let test = format!("fn {name}(");
-        let exists = sources.iter().any(|source| source.contains(&test));
+        let exists = files.iter().any(|(_, source)| source.contains(&test));
         assert!(exists, "the listed test {name} does not exist");
     }
 }
@@ -296,10 +299,7 @@ fn every_page_is_in_the_book() {
 
 #[test]
 fn core_has_no_banned_words() {
-    for (path, source) in workspace() {
-        if core_module(&path).is_none() {
-            continue;
-        }
+    for (path, source) in sources("core/src") {
         let found = banned(without_tests(&source));
         assert!(found.is_empty(), "{}: {found:?}", path.display());
     }
@@ -328,6 +328,8 @@ fn every_rule_can_fail() {
         "sideways is no better"
     );
     assert_eq!(upward_imports("recording", upward), Vec::<String>::new());
+    let hidden = "use super::super::node::Node;\nuse crate::{id::{Term, Lsn as L}, wire::Message};";
+    assert_eq!(upward_imports("raft::log", hidden), ["wire", "node"]);
     let (a, b) = ("use crate::{\n    b::B,\n    d,\n};", "super::a::c::f()");
     let cycles = |c: &str| {
         let files = [("a", a), ("b", b), ("a::c", c)];
@@ -339,5 +341,6 @@ fn every_rule_can_fail() {
         banned("let x: f64 = 1;\n// a HashMap in a comment is fine"),
         ["f64"]
     );
-    assert_eq!(without_tests("a\n#[cfg(test)]\nmod tests {}"), "a\n");
+    assert_eq!(without_tests("a\n#[cfg(test)]\nmod tests {\n}"), "a\n");
+    assert!(without_tests("#[cfg(test)]\nmod tests;\nb").ends_with('b'));
 }

@@ -18,12 +18,12 @@ const DIALECTS: [SqlDialect; 4] = [
 /// Bytes above 127 map to these tokens, so that the fuzzer finds valid statements sooner.
 #[rustfmt::skip]
 const WORDS: [&str; 64] = [
-    "select", "from", "where", "insert into", "values", "update", "set", "delete from", "join", "on",
-    "with", "recursive", "as", "(", ")", ",", ";", "union all", "copy", "to", "merge into", "using",
-    "when matched then", "for update", "of", "lateral", "only", "truncate", "lock table", "into",
-    "'a'", "1", "$$", "$x$", "/*", "*/", "--", "\n", "\"", "`", "[", "]", "e'", "'", ".", "=", "*",
-    "a", "b", "c", "orders", "customers", "s", "count", "extract", "generate_series", "is distinct",
-    "case when", "then", "end", "exists", "in", "between", "cast",
+    "select", "from", "where", "insert into", "values", "update", "set", "delete from", "join",
+    "on", "with", "recursive", "as", "(", ")", ",", ";", "union all", "copy", "to", "merge into",
+    "using", "when matched then", "for update", "of", "lateral", "only", "truncate", "lock table",
+    "into", "'a'", "1", "$$", "$x$", "/*", "*/", "--", "\n", "\"", "`", "[", "]", "e'", "'", ".",
+    "=", "*", "a", "b", "c", "orders", "customers", "s", "count", "extract", "generate_series",
+    "is distinct", "case when", "then", "end", "exists", "in", "between", "cast",
 ];
 
 static WARM: LazyLock<[Analyser; 4]> =

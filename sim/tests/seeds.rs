@@ -1143,8 +1143,10 @@ fn overlapping_planned_operations_cause_no_election_and_no_timeout() {
             let later = record.all.iter().filter(|it| it.at_ns >= 1_000_000_000);
             let stall = later.flat_map(|it| it.notices()).find(|it| {
                 use raft::Notice::TransferEnded;
+                let timed_out = Err(raft::TransferRefused::TimedOut);
                 matches!(it, Notice::Leadership(state) if state.role == raft::Role::PreCandidate)
-                    || matches!(it, Notice::Raft(TransferEnded { outcome, .. }) if *outcome == Err(raft::TransferRefused::TimedOut))
+                    || matches!(it, Notice::Raft(TransferEnded { outcome, .. })
+                        if *outcome == timed_out)
             });
             assert_eq!(stall, None, "{text}");
         }

@@ -1893,7 +1893,8 @@ async fn client_leaves_a_silent_leader_after_it_has_seen_a_higher_term() {
     client_leaves_a_silent_leader(&cluster.with_stable_leader(), Some(proxy)).await;
 }
 
-/// `former` leads to the only node of another cluster of the same name, which the client uses first.
+/// `former` leads to the only node of another cluster of the same name, which the client uses
+/// first.
 async fn client_leaves_a_silent_leader(cluster: &TestCluster, former: Option<Proxy>) {
     let all = join_as_voters(three_unjoined(cluster).await).await;
     let mut states = Vec::new();
