@@ -203,7 +203,8 @@ fn expect(what: &str, found: i64, expected: i64) -> Result<(), Failure> {
 /// Runs the bank for a while. Nodes that it has started itself are killed meanwhile.
 ///
 /// # Errors
-/// When money or an acknowledged transfer is missing, or the database does not answer for a minute.
+/// When money or an acknowledged transfer is missing, a node ends by itself, or the database does
+/// not answer for a minute.
 pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     let start = || Cluster::start(directory.path(), options.port);
@@ -240,7 +241,8 @@ pub(crate) async fn run(options: Options) -> Result<(), Failure> {
     let transfers: u64 = acknowledged.iter().sum();
     println!("{transfers} transfers acknowledged, none lost, and no money");
     println!("no client waited longer than {longest:.1?}");
-    if cluster.is_some() {
+    if let Some(cluster) = &mut cluster {
+        cluster.check_running()?;
         println!("{kills} kills");
     }
     Ok(())

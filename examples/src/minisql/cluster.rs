@@ -59,11 +59,22 @@ impl Cluster {
         command.kill_on_drop(true).spawn()
     }
 
+    /// Fails if a node has ended by itself. The others would hide that from the clients.
+    pub(crate) fn check_running(&mut self) -> io::Result<()> {
+        for (node, process) in (1..).zip(&mut self.nodes) {
+            if let Some(status) = process.try_wait()? {
+                return Err(io::Error::other(format!("n{node} has ended: {status}")));
+            }
+        }
+        Ok(())
+    }
+
     /// Kills a node by `kill -9`, and starts it again after a while.
     ///
     /// # Errors
-    /// When it cannot be killed or started.
+    /// When it cannot be killed or started, or a node has ended by itself.
     pub(crate) async fn kill(&mut self, node: u16, back_after: Duration) -> io::Result<()> {
+        self.check_running()?;
         self.nodes[usize::from(node)].kill().await?;
         sleep(back_after).await;
         self.nodes[usize::from(node)] = self.spawn(node)?;
