@@ -9,6 +9,10 @@ use quorate_core::wire::Message;
 
 fuzz_target!(|input: &[u8]| {
     let _refused_or_not = wal::scan(input, 0, Lsn(1));
+    // The fuzzer cannot guess a checksum, so the input is also tried as the body of a valid frame.
+    let checked = [&1_u64.to_le_bytes(), input].concat();
+    let header = [input.len() as u32, crc32c::crc32c(&checked)].map(u32::to_le_bytes);
+    let _refused_or_not = wal::scan(&[header.as_flattened(), &checked].concat(), 0, Lsn(1));
     let Some((code, body)) = input.split_first() else {
         return;
     };

@@ -4,7 +4,10 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_core::durable::backup::Backup;
+use quorate_core::id::{ClusterId, LogIndex, NodeId, Term};
 use quorate_core::node::Config;
+use quorate_core::payload::Payload;
+use quorate_core::raft::Snapshot;
 use quorate_core::recording::replay_recording;
 use quorate_sim::scenario::Scenario;
 
@@ -14,7 +17,14 @@ fuzz_target!(|input: &[u8]| {
     };
     match kind % 4 {
         0 => drop(replay_recording(bytes, |_, _, _, _| {})),
-        1 => drop(Backup::decode(bytes)),
+        1 => {
+            drop(Backup::decode(bytes));
+            // The fuzzer cannot guess a checksum, so the input is also tried as a backup's state.
+            let (voters, state) = ([NodeId(1)].into(), Payload::copy_from(bytes));
+            let snapshot = Snapshot::new(LogIndex(100), Term(5), voters, state);
+            let cluster = ClusterId::new("fuzz").expect("a name");
+            drop(Backup::decode(&Backup { cluster, snapshot }.encode()));
+        }
         _ => {
             let text = String::from_utf8_lossy(bytes);
             if kind % 4 == 2 {
