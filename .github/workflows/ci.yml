@@ -8,6 +8,8 @@ on:
 jobs:
   ci:
     runs-on: ubuntu-latest
+    # The tests with real programs need root, network namespaces and the packages of Debian 12.
+    container: { image: "rust:bookworm", options: --privileged --init }
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v7

@@ -8,7 +8,9 @@ on:
 jobs:
   search:
     runs-on: ubuntu-latest
-    timeout-minutes: 330
+    # The tests with real programs need root, network namespaces and the packages of Debian 12.
+    container: { image: "rust:bookworm", options: --privileged --init }
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v7
       - uses: Swatinem/rust-cache@v2

@@ -5,7 +5,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 unset RUSTFLAGS
 
 program=$1
-cargo program quorate --bin "$program"
+"${CARGO:-cargo}" program quorate --bin "$program"
 programs=$(realpath "${CARGO_TARGET_DIR:-target}")/debug
 quorate=$programs/quorate
 
