@@ -34,6 +34,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{NEW_LEADER_GRACE, RETRY, Review, is_stalled};
+use crate::cluster::Cluster;
 use crate::control::sessions::{
     AS_BACKUP, AS_OWNER, AS_TARGET, BUCKETS, Bucket, BucketCounts, Buckets, PLACED_MAX, Placement,
 };
@@ -49,13 +50,26 @@ const STABLE_FOR: Duration = Duration::from_secs(10);
 /// After moves got stuck, the next ones wait for this long.
 const AFTER_STUCK: Duration = Duration::from_secs(60);
 
+/// Which moves the state of the holders allows (I5).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Moves {
+    /// All holders are healthy, so buckets may be spread.
+    Spread,
+    /// A backup drains, and only its buckets get targets.
+    ReplaceBackup,
+    /// A holder is suspected or lags. The wait for [`STABLE_FOR`] continues.
+    Postponed,
+    /// An owner drains, a holder is gone, or nodes restart in turn. The wait begins anew.
+    Forbidden,
+}
+
 /// What the leader has proposed about the buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct SessionPlacement {
     /// The pending proposal: its time, its first bucket, and that bucket's epoch then.
     proposed: Option<(Time, u16, Epoch)>,
     /// What the holders hold, and the other members that have been fit for buckets since `stable`
-    /// was set; empty while a holder drains or is gone, or nodes restart in turn.
+    /// was set; empty while moves are [forbidden](Moves::Forbidden).
     held: BTreeMap<Peer, BucketCounts>,
     /// Fires when the holders in `held` have not changed for [`STABLE_FOR`]. Then moves begin, or
     /// stuck ones are cancelled.
@@ -101,33 +115,7 @@ impl SessionPlacement {
             *self = SessionPlacement::default();
             return self.propose(plan.replace_ended(buckets, cluster.state.removed()), review);
         }
-        let is_waiting = now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder());
-        let may_move_soon = placement.running_restart().is_none() && plan.do_holders_stay();
-        let may_move = may_move_soon && plan.held.keys().all(|it| plan.is_healthy(*it));
-        let is_replacing = plan.draining.iter().any(|it| plan.held(*it)[AS_BACKUP] > 0);
-        let held = match may_move_soon || is_replacing {
-            true => plan.held_by_all(),
-            false => BTreeMap::new(),
-        };
-        let stable = self.stable_members(now, held, may_move || is_replacing);
-        let is_due = stable.is_some();
-        if is_due && self.held.values().any(|held| held[AS_TARGET] > 0) {
-            self.resumes_at = now + AFTER_STUCK;
-            // If no other target is fit now, nothing changes that would start the timer.
-            self.stable.set(self.resumes_at);
-            let stuck = self.held.iter().filter(|(_, held)| held[AS_TARGET] > 0);
-            self.stuck = stuck.map(|(peer, _)| *peer).collect();
-        }
-        plan.lagging.extend(&self.stuck);
-        plan.cancels_moves = is_due || !may_move || now < self.resumes_at;
-        let mut placements = plan.placements(buckets);
-        if placements.is_empty() {
-            self.stuck.clear();
-        }
-        if let Some(stable) = stable.filter(|_| placements.is_empty() && may_move) {
-            plan.too_new = peers().filter(|it| !stable.contains(it)).collect();
-            placements = plan.moves(buckets);
-        }
+        let placements = self.due_placements(now, &mut plan, cluster);
         self.propose(placements, review);
         if !plan.lagging.is_empty() || !plan.flapping.is_empty() {
             // No input reports that a node follows the log again, or has stopped flapping.
@@ -136,7 +124,7 @@ impl SessionPlacement {
         if self.proposed.is_some() {
             // If the proposal is lost, no change will start the timer.
             self.stable.set(self.resumes_at.max(now + STABLE_FOR));
-        } else if is_waiting {
+        } else if now < grace_end && (plan.has_unknown_holder() || plan.has_dead_holder()) {
             let doubts = review.outage.in_doubt(cluster).map(|it| it.1);
             review.again_at(doubts.fold(grace_end, Time::min));
         } else if let Some(due) = self.stable.deadline(Wake::Placement) {
@@ -144,22 +132,46 @@ impl SessionPlacement {
         }
     }
 
-    /// If the holders have not changed for [`STABLE_FOR`], returns the members that have been in
-    /// `held` all that time. Neither a member without buckets that comes and goes, nor a holder
-    /// that lags now and then, begins that wait anew: it might never end. Unless the leader
-    /// `may_act`, it looks again after [`RETRY`].
-    fn stable_members(
-        &mut self,
-        now: Time,
-        held: BTreeMap<Peer, BucketCounts>,
-        may_act: bool,
-    ) -> Option<BTreeSet<Peer>> {
+    /// The buckets that must change; if there are none, the moves that are due.
+    fn due_placements(&mut self, now: Time, plan: &mut Plan, cluster: &Cluster) -> Vec<Placement> {
+        let (buckets, moves) = (cluster.state.buckets(), plan.allowed_moves(cluster));
+        let stable = self.stable_members(now, plan, moves);
+        if stable.is_some() && self.held.values().any(|held| held[AS_TARGET] > 0) {
+            self.resumes_at = now + AFTER_STUCK;
+            // If no other target is fit now, nothing changes that would start the timer.
+            self.stable.set(self.resumes_at);
+            let stuck = self.held.iter().filter(|(_, held)| held[AS_TARGET] > 0);
+            self.stuck = stuck.map(|(peer, _)| *peer).collect();
+        }
+        plan.lagging.extend(&self.stuck);
+        plan.cancels_moves = moves != Moves::Spread || now < self.resumes_at;
+        let mut placements = plan.placements(buckets);
+        if placements.is_empty() {
+            self.stuck.clear();
+            if let (Moves::Spread, Some(stable)) = (moves, stable) {
+                let peers = plan.members.values().map(Member::peer);
+                plan.too_new = peers.filter(|it| !stable.contains(it)).collect();
+                placements = plan.moves(buckets);
+            }
+        }
+        placements
+    }
+
+    /// If the holders have not changed for [`STABLE_FOR`] and moves are allowed, returns the
+    /// members that have been in `held` all that time. Neither a member without buckets that comes
+    /// and goes, nor a holder that lags now and then, begins that wait anew: it might never end.
+    fn stable_members(&mut self, now: Time, plan: &Plan, moves: Moves) -> Option<BTreeSet<Peer>> {
+        let held = match moves == Moves::Forbidden {
+            true => BTreeMap::new(),
+            false => plan.held_by_all(),
+        };
         let holds = |(_, held): &(&Peer, &BucketCounts)| **held != BucketCounts::default();
         let has_changed = !held.iter().filter(holds).eq(self.held.iter().filter(holds));
         self.held.retain(|peer, _| held.contains_key(peer));
         let is_due = !has_changed && self.stable.fire(now);
+        let may_act = matches!(moves, Moves::Spread | Moves::ReplaceBackup);
         let stable = (is_due && may_act).then(|| self.held.keys().copied().collect());
-        if is_due && !may_act && !held.is_empty() {
+        if is_due && moves == Moves::Postponed {
             self.stable.set(now + RETRY);
         } else if has_changed || held.len() > self.held.len() && !self.stable.is_set() {
             self.held = held;
@@ -236,10 +248,19 @@ impl<'a> Plan<'a> {
         self.held.keys().any(|peer| self.is_dead(*peer))
     }
 
-    /// Whether every holder is live and does not drain.
-    fn do_holders_stay(&self) -> bool {
+    fn allowed_moves(&self, cluster: &Cluster<'_>) -> Moves {
         let is_live = |peer| self.member(peer).is_some_and(|it| it.state.is_live());
-        (self.held.keys()).all(|peer| is_live(*peer) && !self.draining.contains(peer))
+        let goes = |peer: &Peer| !is_live(*peer) || self.draining.contains(peer);
+        let is_restarting = cluster.state.placement().running_restart().is_some();
+        if self.draining.iter().any(|it| self.held(*it)[AS_BACKUP] > 0) {
+            Moves::ReplaceBackup
+        } else if is_restarting || self.held.keys().any(goes) {
+            Moves::Forbidden
+        } else if self.held.keys().all(|it| self.is_healthy(*it)) {
+            Moves::Spread
+        } else {
+            Moves::Postponed
+        }
     }
 
     /// The bucket counts of the holders, and of the other members that are healthy and do not flap.
