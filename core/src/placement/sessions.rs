@@ -40,7 +40,7 @@ use crate::control::sessions::{
 };
 use crate::control::{Command, SessionCommand};
 use crate::fingerprint::scramble;
-use crate::id::{Epoch, LogIndex, NodeId, Peer, Zone};
+use crate::id::{Epoch, NodeId, Peer, Zone};
 use crate::membership::{Member, State};
 use crate::time::{Time, Timer, Wake};
 
@@ -96,24 +96,11 @@ impl SessionPlacement {
             return review.again_at(at + RETRY);
         }
         let grace_end = (review.leading + NEW_LEADER_GRACE).max(review.outage.grace_end());
-        // A member known only by gossip may not exist, so it gets no buckets unless it has some.
-        let holders = BTreeSet::from_iter(buckets.holders().keys().map(|it| it.node));
-        let is_real = |it: &Member| it.state.is_live() && !cluster.membership.is_hearsay(it.node);
-        let counts = |it: &Member| is_real(it) || holders.contains(&it.node);
-        let members = cluster.membership.members().filter(counts);
-        let members = members.map(|it| (it.node, it)).collect();
-        let mut plan = Plan::new(&members, buckets, now >= grace_end);
-        let placement = cluster.state.placement();
-        let peers = || members.values().map(Member::peer);
-        plan.draining = peers().filter(|it| cluster.is_draining(*it)).collect();
-        plan.in_doubt = review.outage.in_doubt(cluster).map(|it| it.0).collect();
-        plan.stalled = peers().filter(|it| is_stalled(cluster, *it)).collect();
-        plan.lagging = peers().filter(|it| review.is_behind(it.node)).collect();
-        plan.lagging.extend(&plan.stalled);
-        plan.flapping = (peers().filter(|it| review.failures.flaps(now, it.node))).collect();
-        if placement.pause.is_some() {
+        let members = counted_members(cluster);
+        let mut plan = Plan::of(&members, review, now >= grace_end);
+        if cluster.state.placement().pause.is_some() {
             *self = SessionPlacement::default();
-            return self.propose(plan.replace_ended(buckets, cluster.state.removed()), review);
+            return self.propose(plan.replace_ended(cluster), review);
         }
         let placements = self.due_placements(now, &mut plan, cluster);
         self.propose(placements, review);
@@ -232,6 +219,20 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// A plan with all that the leader knows about the members.
+    fn of(members: &'a BTreeMap<NodeId, Member>, review: &Review, is_grace_over: bool) -> Self {
+        let Review { now, cluster, .. } = *review;
+        let peers = || members.values().map(Member::peer);
+        let mut plan = Plan::new(members, cluster.state.buckets(), is_grace_over);
+        plan.draining = peers().filter(|it| cluster.is_draining(*it)).collect();
+        plan.in_doubt = review.outage.in_doubt(cluster).map(|it| it.0).collect();
+        plan.stalled = peers().filter(|it| is_stalled(cluster, *it)).collect();
+        plan.lagging = peers().filter(|it| review.is_behind(it.node)).collect();
+        plan.lagging.extend(&plan.stalled);
+        plan.flapping = (peers().filter(|it| review.failures.flaps(now, it.node))).collect();
+        plan
+    }
+
     /// The member entry of exactly this boot.
     fn member(&self, peer: Peer) -> Option<&'a Member> {
         self.members.get(&peer.node).filter(|it| it.peer() == peer)
@@ -281,27 +282,22 @@ impl<'a> Plan<'a> {
     }
 
     /// The placements that a pause allows (I6).
-    fn replace_ended(
-        &mut self,
-        buckets: &Buckets,
-        removed: &BTreeMap<NodeId, LogIndex>,
-    ) -> Vec<Placement> {
-        let members = self.members;
-        let member = |peer: Peer| members.get(&peer.node);
+    fn replace_ended(&mut self, cluster: &Cluster<'_>) -> Vec<Placement> {
+        if self.is_settled() {
+            return Vec::new();
+        }
+        let (members, removed) = (self.members, cluster.state.removed());
         // A removed voter is not marked as left while it votes, and it votes until the pause ends.
         let is_out = |it: &Member| {
             it.state == State::Left || it.state == State::Dead && removed.contains_key(&it.node)
         };
         let has_ended = |peer: Peer| {
-            member(peer)
-                .is_some_and(|it| it.peer().boot > peer.boot || it.peer() == peer && is_out(it))
+            let member = members.get(&peer.node);
+            member.is_some_and(|it| it.peer().boot > peer.boot || it.peer() == peer && is_out(it))
         };
-        let is_alive =
-            |peer| member(peer).is_some_and(|it| it.peer() == peer && it.state == State::Alive);
-        if self.is_settled() {
-            return Vec::new();
-        }
-        let placed = buckets.all().iter().filter_map(|(&number, bucket)| {
+        let buckets = cluster.state.buckets().all().iter();
+        let placed = buckets.filter_map(|(&number, bucket)| {
+            let is_alive = |peer| self.member(peer).is_some_and(|it| it.state == State::Alive);
             let (owner, backup) = (bucket.owner.peer, bucket.backup.map(|it| it.peer));
             let has_one_copy = is_alive(owner) && backup.is_none_or(has_ended)
                 || has_ended(owner) && backup.is_some_and(is_alive);
@@ -514,6 +510,16 @@ impl<'a> Plan<'a> {
     fn zone_of(&self, peer: Peer) -> Option<&'a Zone> {
         self.members.get(&peer.node)?.zone.as_ref()
     }
+}
+
+/// The members that hold buckets or may get some. One known only by gossip may not exist, so it
+/// gets no buckets unless it has some.
+fn counted_members(cluster: &Cluster<'_>) -> BTreeMap<NodeId, Member> {
+    let holders = BTreeSet::from_iter(cluster.state.buckets().holders().keys().map(|it| it.node));
+    let is_real = |it: &Member| it.state.is_live() && !cluster.membership.is_hearsay(it.node);
+    let counts = |it: &Member| is_real(it) || holders.contains(&it.node);
+    let members = cluster.membership.members().filter(counts);
+    members.map(|it| (it.node, it)).collect()
 }
 
 /// A bucket with the same owner and backup.
