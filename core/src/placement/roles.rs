@@ -90,10 +90,12 @@ struct Proposal {
     at: Time,
     /// The epoch that it is to replace.
     expected: Epoch,
-    holder: Option<Peer>,
-    /// The placement of the role, and whether it is exclusive.
-    kind: (Placement, bool),
+    /// `None` if it revokes or releases the role.
+    grant: Option<Grant>,
 }
+
+/// The new holder of a role, the placement of the role, and whether it is exclusive.
+type Grant = (Peer, Placement, bool);
 
 /// What the leader remembers about roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -117,7 +119,7 @@ impl Roles {
         let Review { now, cluster, .. } = *review;
         self.under_way.retain(|role, proposal| {
             let state = cluster.state.role_or_absent(role);
-            let drains = proposal.holder.is_some_and(|it| cluster.is_draining(it));
+            let drains = proposal.grant.is_some_and(|it| cluster.is_draining(it.0));
             now.since(proposal.at) < RETRY && state.epoch == proposal.expected && !drains
         });
         self.cooldowns.retain(|_, at| now.since(*at) < COOLDOWN);
@@ -135,7 +137,7 @@ impl Roles {
     fn place(&mut self, spec: &RoleSpec, review: &mut Review) {
         let Review { now, cluster, .. } = *review;
         let state = cluster.state.role_or_absent(&spec.name);
-        let (role, expected) = (spec.name.clone(), state.epoch);
+        let role = spec.name.clone();
         let placement = cluster.state.placement();
         let expired = placement.expired.get(&role);
         let lease = match state.holder {
@@ -149,12 +151,6 @@ impl Roles {
         if self.under_way.contains_key(&role) {
             return;
         }
-        let proposal = |holder| Proposal {
-            at: now,
-            expected,
-            holder,
-            kind: (spec.placement, spec.exclusive),
-        };
         let live_holder = state.holder.filter(|it| is_well_placed(spec, *it, cluster));
         if let Some(holder) = state.holder {
             if live_holder.is_some() {
@@ -177,9 +173,7 @@ impl Roles {
                 return review.again_at(end);
             }
             if spec.exclusive {
-                self.under_way.insert(role.clone(), proposal(None));
-                let expire = PlacementCommand::ExpireRole { role, expected };
-                return review.propose(Command::Placement(expire));
+                return self.revoke(&role, review);
             }
         } else if let Some(stopped) = stopped.filter(|stopped| now < *stopped)
             && expired.is_some()
@@ -203,7 +197,8 @@ impl Roles {
         if let Some(old) = state.holder.filter(|old| !cluster.is_live(*old)) {
             self.cooldowns.insert(old.node, now);
         }
-        self.under_way.insert(role.clone(), proposal(Some(holder)));
+        let grant = (holder, spec.placement, spec.exclusive);
+        let expected = self.begin(&role, Some(grant), review);
         review.propose(Command::GrantRole {
             role,
             holder,
@@ -211,40 +206,47 @@ impl Roles {
         });
     }
 
+    fn revoke(&mut self, role: &RoleName, review: &mut Review) {
+        let (role, expected) = (role.clone(), self.begin(role, None, review));
+        let expire = PlacementCommand::ExpireRole { role, expected };
+        review.propose(Command::Placement(expire));
+    }
+
+    /// Notes that a change of a role is under way (I1). Returns the epoch that it is to replace.
+    fn begin(&mut self, role: &RoleName, grant: Option<Grant>, review: &Review) -> Epoch {
+        let expected = review.cluster.state.role_or_absent(role).epoch;
+        let proposal = Proposal {
+            at: review.now,
+            expected,
+            grant,
+        };
+        self.under_way.insert(role.clone(), proposal);
+        expected
+    }
+
     /// Frees the roles that are not placed. It releases a deleted role after the lease. It revokes
     /// a role that no spec names when the holder drains, or else that drain would never finish.
     fn free_unplaced(&mut self, configured: &[RoleSpec], review: &mut Review) {
         let Review { now, cluster, .. } = *review;
         for (role, state) in cluster.state.roles() {
-            let last = cluster.state.placement().expired.get(role);
-            let expected = state.epoch;
-            let command = if self.under_way.contains_key(role) {
+            if self.under_way.contains_key(role) {
                 continue;
-            } else if let Some(last) = last.filter(|last| last.is_deleted) {
+            }
+            let last = cluster.state.placement().expired.get(role);
+            if let Some(last) = last.filter(|last| last.is_deleted) {
                 let stopped = self.lease_start(role, *state, review) + with_margin(last.lease);
                 if now < stopped {
                     review.again_at(stopped);
-                    continue;
+                } else {
+                    let (role, expected) = (role.clone(), self.begin(role, None, review));
+                    review.propose(Command::ReleaseRole { role, expected });
                 }
-                let role = role.clone();
-                Command::ReleaseRole { role, expected }
             } else if state.holder.is_some_and(|it| cluster.is_draining(it))
                 && specs(configured, cluster).all(|spec| spec.name != *role)
             {
                 // Other nodes may configure it as exclusive, so a successor must wait (I4).
-                let role = role.clone();
-                Command::Placement(PlacementCommand::ExpireRole { role, expected })
-            } else {
-                continue;
-            };
-            let proposal = Proposal {
-                at: now,
-                expected,
-                holder: None,
-                kind: (Placement::Voter, true),
-            };
-            self.under_way.insert(role.clone(), proposal);
-            review.propose(command);
+                self.revoke(role, review);
+            }
         }
     }
 
@@ -314,15 +316,12 @@ impl Roles {
         if spec.placement == Placement::Leader {
             return serving(cluster.me.node, cluster);
         }
-        let load = |peer: &Peer| {
-            let holders = cluster.state.roles().values().map(|role| role.holder);
+        let load = |peer: Peer| {
+            let roles = cluster.state.roles().values();
             // Roles that are granted together, such as the shards of a database, spread by kind.
-            let is_alike = |it: &&Proposal| it.kind == (spec.placement, spec.exclusive);
-            let proposed = self.under_way.values().filter(is_alike).map(|it| it.holder);
-            holders
-                .chain(proposed)
-                .filter(|it| *it == Some(*peer))
-                .count()
+            let alike = Some((peer, spec.placement, spec.exclusive));
+            let proposed = self.under_way.values().filter(|it| it.grant == alike);
+            roles.filter(|it| it.holder == Some(peer)).count() + proposed.count()
         };
         let old = cluster.state.role(&spec.name).and_then(|it| it.holder);
         let rank = |peer: Peer| {
@@ -346,7 +345,7 @@ impl Roles {
             let is_behind = review.is_behind(peer.node);
             let has_restarted = old.is_some_and(|old| old.node == peer.node && old != peer);
             let preference = (Reverse(priority), is_elsewhere, is_behind, has_restarted);
-            (priority > 0).then(|| (fitness, preference, load(&peer), peer))
+            (priority > 0).then(|| (fitness, preference, load(peer), peer))
         };
         let voters = cluster.voters.iter();
         let voters = voters.filter_map(|node| rank(serving(node, cluster)?));
