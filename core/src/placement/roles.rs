@@ -136,50 +136,47 @@ impl Roles {
 
     fn place(&mut self, spec: &RoleSpec, review: &mut Review) {
         let Review { now, cluster, .. } = *review;
-        let state = cluster.state.role_or_absent(&spec.name);
-        let role = spec.name.clone();
+        let role = &spec.name;
+        let state = cluster.state.role_or_absent(role);
         let placement = cluster.state.placement();
-        let expired = placement.expired.get(&role);
+        let expired = placement.expired.get(role);
         let lease = match state.holder {
             Some(holder) => placement.lease_of(holder),
             None => expired.map_or(Duration::ZERO, |it| it.lease),
         };
         // When the holder of an exclusive role has stopped, if it does not ask again (I4).
-        let lease_end = || self.lease_start(&role, state, review) + with_margin(lease);
+        let lease_end = || self.lease_start(role, state, review) + with_margin(lease);
         // An earlier leader may have had another spec.
         let stopped = (spec.exclusive || expired.is_some()).then(lease_end);
-        if self.under_way.contains_key(&role) {
+        if self.under_way.contains_key(role) {
             return;
         }
-        let live_holder = state.holder.filter(|it| is_well_placed(spec, *it, cluster));
-        if let Some(holder) = state.holder {
-            if live_holder.is_some() {
-                let stopped = stopped.or_else(|| lease_end_in_stall(holder, lease, review));
-                match stopped.filter(|_| holder != cluster.me) {
-                    None => return,
-                    Some(stopped) if now < stopped => return review.again_at(stopped),
-                    Some(_) => {}
-                }
+        let Some(holder) = state.holder else {
+            return match stopped.filter(|stopped| now < *stopped && expired.is_some()) {
+                Some(stopped) => review.again_at(stopped),
+                None => self.grant(spec, None, review),
+            };
+        };
+        let live_holder = is_well_placed(spec, holder, cluster).then_some(holder);
+        if live_holder.is_some() {
+            let stopped = stopped.or_else(|| lease_end_in_stall(holder, lease, review));
+            match stopped.filter(|_| holder != cluster.me) {
+                None => return,
+                Some(stopped) if now < stopped => return review.again_at(stopped),
+                Some(_) => {}
             }
-            let grace_end = stopped.unwrap_or(review.leading + NEW_LEADER_GRACE);
-            if now < grace_end && is_unknown(spec, holder, cluster) {
-                return review.again_at(grace_end);
-            }
-            if let Some(end) = review.outage.doubted_until(holder.node, cluster)
-                && let end = stopped.map_or(end, |stopped| stopped.min(end))
-                && now < end
-                && spec.placement == Placement::Voter
-            {
-                return review.again_at(end);
-            }
-            if spec.exclusive {
-                return self.revoke(&role, review);
-            }
-        } else if let Some(stopped) = stopped.filter(|stopped| now < *stopped)
-            && expired.is_some()
-        {
-            return review.again_at(stopped);
         }
+        match grace_end(holder, stopped, review).filter(|_| spec.placement == Placement::Voter) {
+            Some(end) => review.again_at(end),
+            None if spec.exclusive => self.revoke(role, review),
+            None => self.grant(spec, live_holder, review),
+        }
+    }
+
+    /// Grants a role to the best candidate, if that can take over, also from a `live_holder` (I5).
+    fn grant(&mut self, spec: &RoleSpec, live_holder: Option<Peer>, review: &mut Review) {
+        let Review { now, cluster, .. } = *review;
+        let role = spec.name.clone();
         if self.awaits_report(spec, review) {
             return review.again_at(now + REPORT_POLL);
         }
@@ -194,7 +191,8 @@ impl Roles {
             // concurrent reports would win, and not that with the most data.
             return review.again_at(now + RETRY);
         };
-        if let Some(old) = state.holder.filter(|old| !cluster.is_live(*old)) {
+        let old = cluster.state.role_or_absent(&role).holder;
+        if let Some(old) = old.filter(|old| !cluster.is_live(*old)) {
             self.cooldowns.insert(old.node, now);
         }
         let grant = (holder, spec.placement, spec.exclusive);
@@ -421,11 +419,16 @@ fn is_well_placed(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool 
     }
 }
 
-/// Whether the holder may be alive though this node does not know it yet.
-fn is_unknown(spec: &RoleSpec, holder: Peer, cluster: &Cluster<'_>) -> bool {
-    let known = cluster.membership.member(holder.node);
-    let is_unknown = known.is_none_or(|member| member.peer().boot < holder.boot);
-    is_unknown && spec.placement == Placement::Voter
+/// The end of the wait for a holder that may be alive: it is unknown, or its death is in doubt
+/// (I2). `stopped` is the end of its lease, if that counts. `None` if the leader need not wait.
+fn grace_end(holder: Peer, stopped: Option<Time>, review: &Review) -> Option<Time> {
+    let known = review.cluster.membership.member(holder.node);
+    let end = stopped.unwrap_or(review.leading + NEW_LEADER_GRACE);
+    if review.now < end && known.is_none_or(|member| member.peer().boot < holder.boot) {
+        return Some(end);
+    }
+    let end = review.outage.doubted_until(holder.node, review.cluster)?;
+    Some(stopped.map_or(end, |stopped| stopped.min(end))).filter(|end| review.now < *end)
 }
 
 /// The live boot of a node that roles may be placed on (I3).
