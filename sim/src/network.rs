@@ -49,11 +49,9 @@ impl LinkSet {
 #[derive(Clone, Debug)]
 pub struct Network {
     /// The links that each timed fault has cut, by its index; `None` for those without an end.
-    cuts: BTreeMap<Option<usize>, LinkSet>,
+    cuts: BTreeMap<(Option<usize>, Firewall), LinkSet>,
     /// Their union, which each segment is checked against.
     cut: LinkSet,
-    /// The cut links that refuse dials, each with the faults that make it, as in `cuts`.
-    rejecting: BTreeSet<(usize, usize, Option<usize>)>,
     changes: u64,
     base: Quality,
     /// Overrides of the base quality; later ones win. Usually empty, which is the fast path.
@@ -64,6 +62,13 @@ pub struct Network {
     busy: BTreeMap<(usize, usize), (u64, u64)>,
     /// Draws latencies and losses.
     pub random: Random,
+}
+
+/// What a cut link does with a dial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Firewall {
+    Drops,
+    Rejects,
 }
 
 /// An override of the quality of some links.
@@ -81,7 +86,6 @@ impl Network {
     pub fn new(nodes: usize, base: Quality, random: Random) -> Network {
         Network {
             cut: LinkSet::empty(nodes),
-            rejecting: BTreeSet::new(),
             changes: 0,
             cuts: BTreeMap::new(),
             base,
@@ -106,27 +110,30 @@ impl Network {
 
     /// Cuts one directed link, indefinitely or until a fault ends. A node always reaches itself.
     pub fn close(&mut self, from: usize, to: usize, until: Option<usize>) {
+        self.add_cut(from, to, until, Firewall::Drops);
+    }
+
+    /// Cuts one directed link as [`Network::close`] does, and refuses the dials over it.
+    pub fn reject(&mut self, from: usize, to: usize, until: Option<usize>) {
+        self.add_cut(from, to, until, Firewall::Rejects);
+    }
+
+    fn add_cut(&mut self, from: usize, to: usize, until: Option<usize>, firewall: Firewall) {
         if from == to {
             return;
         }
         self.changes += 1;
         self.cut.set((from, to), true);
         let empty = || LinkSet::empty(self.cut.nodes);
-        let links = self.cuts.entry(until).or_insert_with(empty);
+        let links = self.cuts.entry((until, firewall)).or_insert_with(empty);
         links.set((from, to), true);
-    }
-
-    /// Cuts one directed link as [`Network::close`] does, and refuses the dials over it.
-    pub fn reject(&mut self, from: usize, to: usize, until: Option<usize>) {
-        self.close(from, to, until);
-        self.rejecting.insert((from, to, until));
     }
 
     /// Whether a firewall refuses the dials from one node to another.
     #[must_use]
     pub fn rejects(&self, from: usize, to: usize) -> bool {
-        let faults = (from, to, None)..=(from, to, Some(usize::MAX));
-        self.is_cut(from, to) && self.rejecting.range(faults).next().is_some()
+        let mut cuts = self.cuts.iter();
+        cuts.any(|((_, it), links)| *it == Firewall::Rejects && links.contains((from, to)))
     }
 
     /// Opens one directed link.
@@ -135,7 +142,6 @@ impl Network {
         for links in self.cuts.values_mut().chain([&mut self.cut]) {
             links.set((from, to), false);
         }
-        self.rejecting.retain(|it| (it.0, it.1) != (from, to));
         self.stalled.retain(|it| (it.0, it.1) != (from, to));
     }
 
@@ -150,19 +156,18 @@ impl Network {
         self.changes += 1;
         self.cut.bits.fill(0);
         self.cuts.clear();
-        self.rejecting.clear();
     }
 
     /// Ends a fault: opens the links that no other fault cuts, and undoes its other effects.
     pub fn end(&mut self, fault: usize) {
-        if self.cuts.remove(&Some(fault)).is_some() {
+        let ended = self.cuts.extract_if(.., |(by, _), _| *by == Some(fault));
+        if ended.count() > 0 {
             self.changes += 1;
             for (at, bits) in self.cut.bits.iter_mut().enumerate() {
                 *bits = self.cuts.values().fold(0, |all, it| all | it.bits[at]);
             }
         }
         self.layers.retain(|layer| layer.fault != Some(fault));
-        self.rejecting.retain(|(.., by)| *by != Some(fault));
         self.stalled.retain(|(.., by)| *by != fault);
     }
 
