@@ -74,11 +74,8 @@ impl Simulation {
         }
         let answers = |to: &usize| self.network.connects(from, *to) && !self.hosts[*to].is_silent;
         let failed = |is_refused| ProcessDue::DialFailed { dial, is_refused };
-        if let Some(to) = target.filter(|to| self.network.rejects(from, *to)) {
-            let at = self.network.arrival(self.now, (to, from), 0);
-            return self.push_for(from, at, failed(true));
-        }
-        let Some(to) = listener.filter(answers) else {
+        let firewall = target.filter(|to| self.network.rejects(from, *to));
+        let Some(to) = firewall.or(listener.filter(answers)) else {
             let again = self.now + ns(CONNECT_INTERVAL);
             if again < until {
                 return self.queue.push(again, Due::Opened { from, boot, dial });
@@ -86,9 +83,8 @@ impl Simulation {
             // A stall may have held the attempt beyond its timeout.
             return self.push_for(from, until.max(self.now), failed(false));
         };
-        if !self.hosts[to].is_up() {
-            let back = (to, from);
-            let at = self.network.arrival(self.now, back, 0);
+        if firewall.is_some() || !self.hosts[to].is_up() {
+            let at = self.network.arrival(self.now, (to, from), 0);
             return self.push_for(from, at, failed(true));
         }
         self.establish(from, to, pending);
