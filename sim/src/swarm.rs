@@ -136,6 +136,8 @@ fn links_cut_by(fault: &Fault) -> Option<NetworkLinks> {
 /// Sometimes lets the nodes find each other without `join_cluster`, as most real ones do, and has
 /// the leader remove a node that would leave. If that node rejoins, the leader readmits it first.
 fn vary_entry_and_exit(mut plan: Plan) -> Plan {
+    // The steps before this one add their faults in any order.
+    plan.faults.sort_by_key(|scheduled| scheduled.at);
     let random = &mut Feature::EntryAndExit.random(&plan);
     plan.discovery |= random.chance(400);
     // A node that misses an admission learns of it only from a voter that it knows.
@@ -398,7 +400,6 @@ fn add_maintenance(plan: &mut Plan, permille: u16) {
         let restart = Fault::Ask(Who::LEADER, NodeCommand::RollingRestart(None));
         plan.schedule(random.within(1_000..=last), restart);
     }
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
 /// Sometimes deletes roles and registers during the faults, uses their names again, and makes roles
@@ -422,7 +423,6 @@ fn add_deletions(plan: &mut Plan, permille: u16) {
         };
         plan.schedule(at, Fault::Ask(who, command));
     }
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
 /// Sometimes begins backups during the faults. Their snapshots come early, and keep more entries.
@@ -435,7 +435,6 @@ fn add_backups(plan: &mut Plan, permille: u16) {
         let backup = Fault::Ask(pick(&who, random), NodeCommand::Backup);
         plan.schedule(random.within(1_000..=last), backup);
     }
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
 /// Sometimes has one node crash or pause again and again, as under a supervisor or a quota of
@@ -460,14 +459,14 @@ fn add_periodic_fault(plan: &mut Plan, permille: u16) {
         }
         at += period;
     }
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
 /// Decides whether a small cluster gets the commands of a feature. If so, returns the feature's
 /// stream, the nodes that may get them, and until which millisecond.
 fn commands_for(plan: &Plan, feature: Feature, permille: u16) -> Option<(Random, Vec<u64>, u64)> {
     let (mut random, nodes) = (feature.random(plan), initial_nodes(plan));
-    let last = plan.faults.last().map_or(0, |it| it.at.ms()).max(3_000);
+    let times = plan.faults.iter().map(|it| it.at.ms());
+    let last = times.fold(3_000, u64::max);
     ((1..=7).contains(&nodes.len()) && random.chance(permille)).then_some((random, nodes, last))
 }
 
@@ -648,7 +647,6 @@ fn make_witness(plan: &mut Plan, permille: u16, random: &mut Random) {
     };
     let crash = Fault::Crash(Who::LEADER, crash);
     plan.schedule(at + random.within(400..=900), crash);
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
 /// Sometimes mixes builds of two versions. The cluster starts on the older one and is upgraded node
@@ -667,7 +665,6 @@ fn mix_builds(plan: &mut Plan, permille: u16, random: &mut Random) {
     if variant > 1 {
         upgrade(plan, at, random);
     }
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
 fn upgrade(plan: &mut Plan, mut at: u64, random: &mut Random) {
@@ -698,7 +695,6 @@ fn downgrade(plan: &mut Plan, at: u64, random: &mut Random) {
         let again = Fault::Restart(Some(Who::Node(node)), back);
         plan.schedule(at + random.within(100..=1_000), again);
     }
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
 /// The nodes that no `Join` fault names.
@@ -791,7 +787,6 @@ fn hostile(seed: u64, random: &mut Random) -> Plan {
         let time = random.within(1_000..=heal - at);
         plan.schedule_for(at, Fault::Hostile(Who::Node(who), kind), time);
     }
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
     add_services(&mut plan, 700);
     plan
 }
@@ -837,7 +832,6 @@ fn add_faults(plan: &mut Plan, kinds: &[Kind], gap_ms: u64, random: &mut Random)
         let core = core_of(plan, &lost, random);
         plan.schedule(faults_end, Fault::Mend(core));
     }
-    plan.faults.sort_by_key(|scheduled| scheduled.at);
 }
 
 /// Picks a majority of the voters, preferring those that are not lost, and some other nodes.
