@@ -5,6 +5,7 @@
 use quorate_core::id::Peer;
 
 use super::Verdict;
+use crate::formatting::joined;
 
 /// How long convergence may take after the heal.
 pub const BOUND_NS: u64 = 25_000_000_000;
@@ -32,16 +33,12 @@ impl Checker {
             return Ok(());
         };
         self.converged_after = None;
-        let list = |peers: &[Peer]| {
-            let names: Vec<String> = peers.iter().map(Peer::to_string).collect();
-            names.join(" ")
-        };
         must!(
             since_heal <= BOUND_NS,
             "{} ms after the heal {who} sees [{}] as alive, but [{}] are running",
             since_heal / 1_000_000,
-            list(view),
-            list(truth)
+            joined(view, " "),
+            joined(truth, " ")
         )
     }
 

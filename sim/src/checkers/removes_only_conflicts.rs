@@ -47,9 +47,7 @@ impl Checker {
         let Some(log) = self.logs.get_mut(&node) else {
             return;
         };
-        while log.entries.front().is_some_and(|it| it.index <= seen) {
-            log.entries.pop_front();
-        }
+        while log.entries.pop_front_if(|it| it.index <= seen).is_some() {}
     }
 
     /// A leader's snapshot has replaced the log.
@@ -85,9 +83,8 @@ impl Checker {
         while let Some(last) = log.terms.pop_if(|(index, _)| *index >= first.index) {
             over = Some(last);
         }
-        while log.entries.back().is_some_and(|it| it.index >= first.index) {
-            log.entries.pop_back();
-        }
+        let is_overwritten = |it: &mut Entry| it.index >= first.index;
+        while log.entries.pop_back_if(is_overwritten).is_some() {}
         log.terms.extend(terms(entries));
         log.entries.extend(entries.iter().cloned());
         must!(
