@@ -653,10 +653,12 @@ impl Simulation {
 
     /// Reacts to a notice as a host does. Returns true if the process must end after this step.
     fn on_notice(&mut self, index: usize, notice: &Notice) -> bool {
-        if let Notice::Membership(JoinRejected { reason, .. }) = notice
-            && let Reason::Level(_) = reason
-        {
-            return self.on_incompatible(index);
+        if let Notice::Membership(JoinRejected { reason, .. }) = notice {
+            if let Reason::Level(_) = reason {
+                return self.on_incompatible(index);
+            } else if let Reason::Removed { at } = reason {
+                self.on_removed(index, *at);
+            }
         }
         if self.note_restart(index, notice) {
             return true;
@@ -664,11 +666,6 @@ impl Simulation {
         self.note_services(index, notice);
         if let Some(peer) = notice.lost_peer() {
             self.on_peer_dead(index, peer);
-        }
-        if let Notice::Membership(JoinRejected { reason, .. }) = notice
-            && let Reason::Removed { at } = reason
-        {
-            self.on_removed(index, *at);
         }
         if let Notice::Started { .. } = notice {
             if let Some(process) = self.hosts[index].process.as_mut() {
