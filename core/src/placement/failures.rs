@@ -3,6 +3,9 @@
 //! Example: n5 crashes every 8 s. Each new boot holds nothing, and would be the best choice for
 //! the roles and the sessions of the next node that dies. But while it has had two crashes in the
 //! last minute, it gets them only if no other node is as fit.
+//!
+//! This records when boots ended. How long a voter was down decides when it is replaced, and is
+//! kept in `voters`. When a node lost a role, which needs no failure, is kept in `roles`.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
