@@ -1,10 +1,14 @@
 //! Builds test nodes, each with a certificate and a directory, and waits for their events and their
 //! status.
 
+use std::backtrace::Backtrace;
 use std::future::Future;
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::time::Duration;
+use std::{panic, process};
 
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{
@@ -29,9 +33,10 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// A test cluster in `directory`.
+    /// A test cluster in `directory`. Also calls [`abort_on_library_panic`].
     #[must_use]
     pub fn new(directory: &Path) -> TestCluster {
+        abort_on_library_panic();
         TestCluster {
             authority: Authority::new("test authority"),
             directory: directory.to_owned(),
@@ -84,6 +89,37 @@ impl TestCluster {
         manager.start().await.expect("it starts");
         manager
     }
+}
+
+/// From now on, a panic in the source of the library aborts the process. Nothing joins the tasks of
+/// connections, dials, relays and HTTP requests, so their panics would otherwise fail no test.
+pub fn abort_on_library_panic() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        let previous = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            previous(info);
+            if info.location().is_some_and(|it| is_library(it.file())) {
+                // The test runner captures `eprintln!`, and the abort would lose that output.
+                let trace = Backtrace::force_capture();
+                let _unwritable = writeln!(io::stderr(), "the library {info}\n{trace}");
+                process::abort();
+            }
+        }));
+    });
+}
+
+/// Whether a file, relative to the root of the workspace, belongs to the library. The command does
+/// not: its unit tests use [`TestCluster`], and must be able to fail one by one.
+fn is_library(file: &str) -> bool {
+    let is_in = |directory: &str| Path::new(file).starts_with(directory);
+    let sources = [
+        "core/src",
+        "runtime/src",
+        "runtime-smol/src",
+        "runtime-tokio/src",
+    ];
+    sources.into_iter().any(is_in) && !is_in("runtime-tokio/src/bin")
 }
 
 /// Awaits `work` for at most `TIMEOUT`.

@@ -14,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 use quorate_core::mutant::{Mutant, activate};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{MessagePriority, NodeId};
-use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, with_timeout};
+use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, abort_on_library_panic, with_timeout};
 use quorate_tests::proxy::Proxy;
 use quorate_tokio::{ClusterNetworkManager, TokioRuntime};
 
@@ -78,6 +78,7 @@ async fn exchange(mutant: Option<&str>) -> Result<(), String> {
 
 /// Reports its address, and then the number of each message. The sender kills this process.
 async fn receive(home: &Path) {
+    abort_on_library_panic();
     activate(env::var(MUTANT).ok().and_then(|name| Mutant::find(&name)));
     let node = ClusterNetworkManager::builder(SocketAddr::from(([127, 0, 0, 1], 0)));
     let node = node.home(home).voters([NodeId(1)]);
