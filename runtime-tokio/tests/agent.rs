@@ -147,6 +147,13 @@ impl Cluster {
         }
     }
 
+    /// Waits until the agent has ended, and returns its exit code.
+    async fn exit_code(&mut self) -> Option<i32> {
+        let pid = self.agent.as_ref()?.id().to_string();
+        self.until("it ends", async || !is_running(&pid)).await;
+        self.agent.as_mut()?.wait().ok()?.code()
+    }
+
     async fn until_held(&self, role: &RoleHandle, is_held: bool) {
         let is_so = async || role.holder().is_some_and(|it| it.node == AGENT) == is_held;
         self.until(&format!("the agent holds {role:?}: {is_held}"), is_so)
@@ -448,9 +455,8 @@ async fn agent_that_is_the_only_voter_ends_without_waiting_for_a_successor() {
         .await;
     let agent = cluster.agent.as_ref().expect("it runs");
     kill_process(Pid::from_child(agent), Signal::TERM).expect("it runs");
-    cluster
-        .until("it ends", async || !is_running(&agent.id().to_string()))
-        .await;
+    let code = cluster.exit_code().await;
+    assert_eq!(code, Some(0), "{}", cluster.read("log"));
 }
 
 #[tokio::test]
@@ -587,8 +593,8 @@ async fn agent_stops_waiting_for_a_successor_when_the_majority_is_gone() {
         .await;
     cluster.node.shutdown().await;
     fs::write(cluster.file("alone"), "").expect("room");
-    let has_ended = async || !is_running(&agent.id().to_string());
-    cluster.until("it ends", has_ended).await;
+    let code = cluster.exit_code().await;
+    assert_eq!(code, Some(0), "{}", cluster.read("log"));
 }
 
 #[tokio::test]
@@ -604,8 +610,8 @@ async fn agent_does_not_wait_for_a_successor_that_drains() {
     drained.expect("the agent takes over");
     let agent = cluster.agent.as_ref().expect("it runs");
     kill_process(Pid::from_child(agent), Signal::TERM).expect("it runs");
-    let has_ended = async || !is_running(&agent.id().to_string());
-    cluster.until("it ends", has_ended).await;
+    let code = cluster.exit_code().await;
+    assert_eq!(code, Some(0), "{}", cluster.read("log"));
 }
 
 #[tokio::test]

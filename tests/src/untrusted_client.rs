@@ -4,6 +4,7 @@
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
+use std::time::Instant;
 
 use quorate_runtime::core::time::Time;
 use quorate_runtime::core::transport::{Link, Output, Session};
@@ -157,7 +158,9 @@ impl UntrustedClient {
     #[must_use]
     pub fn is_disconnected(&mut self) -> bool {
         let mut received = [0; 4096];
-        loop {
+        // The node's keep-alives prevent the timeout of the socket.
+        let end = Instant::now() + TIMEOUT;
+        while Instant::now() < end {
             match self.stream.read(&mut received) {
                 Ok(0) => return true,
                 Ok(_) => {}
@@ -167,6 +170,7 @@ impl UntrustedClient {
                 }
             }
         }
+        false
     }
 }
 

@@ -14,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 use quorate_core::mutant::{Mutant, activate};
 use quorate_runtime::runtime::Runtime;
 use quorate_runtime::{MessagePriority, NodeId};
-use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, abort_on_library_panic, with_timeout};
+use quorate_tests::cluster::{CLUSTER, TIMEOUT, TestCluster, abort_on_library_panic};
 use quorate_tests::proxy::Proxy;
 use quorate_tokio::{ClusterNetworkManager, TokioRuntime};
 
@@ -54,6 +54,7 @@ async fn missing_retransmission_is_caught() {
 }
 
 /// Sends numbered messages to another process, and compares them with what that process reports.
+/// Panics if that process ends early, which would not show that a mutant is caught.
 async fn exchange(mutant: Option<&str>) -> Result<(), String> {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
@@ -68,12 +69,17 @@ async fn exchange(mutant: Option<&str>) -> Result<(), String> {
     let sent = sender.send_messages(RECEIVER, proxy.address(), &bodies, MessagePriority::Normal);
     let sent = TokioRuntime::default().within(TIMEOUT, sent).await;
     sender.shutdown().await;
+    let ended = receiver.0.try_wait().expect("it is our child");
+    assert_eq!(ended, None, "the receiver has ended");
     let sent = sent.ok_or("the send never ends")?;
     sent.map_err(|error| error.to_string())?;
-    (0..MESSAGES).try_for_each(|expected| match reports.next() {
-        Some(number) if number == expected.to_string() => Ok(()),
-        other => Err(format!("expected message {expected}, got {other:?}")),
-    })
+    for expected in 0..MESSAGES {
+        let number = reports.next().expect("the receiver still runs");
+        if number != expected.to_string() {
+            return Err(format!("expected message {expected}, got {number}"));
+        }
+    }
+    Ok(())
 }
 
 /// Reports its address, and then the number of each message. The sender kills this process.
@@ -86,7 +92,8 @@ async fn receive(home: &Path) {
     node.start().await.expect("it starts");
     println!("{REPORT}{}", node.local_addr().expect("it listens"));
     let (runtime, messages) = (TokioRuntime::default(), node.messages());
-    while let Some(message) = with_timeout(&runtime, "a message", messages.next()).await {
+    // It must outlast a send that times out.
+    while let Some(Some(message)) = runtime.within(2 * TIMEOUT, messages.next()).await {
         println!("{REPORT}{}", message.payload[0]);
     }
 }

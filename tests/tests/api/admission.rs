@@ -43,12 +43,19 @@ async fn joined<S: Runtime>(
     manager
 }
 
+/// Keeps silent connections open for longer than a test waits, so that one ends only if the node
+/// hangs up.
+fn patient(config: &mut Config) {
+    config.transport.idle_timeout = 2 * TIMEOUT;
+}
+
 /// Three members, and the events of the first. It is the only voter: voter management is off.
 pub(super) async fn three<S: Runtime>(
     test_cluster: &TestCluster,
 ) -> (Events, [ClusterNetworkManager<S>; 3]) {
     let builder = test_cluster
         .node::<S>(1, 1)
+        .configure(patient)
         .configure(|config| config.voter_management.target = 0);
     let first = builder.build().await.expect("a node");
     let events = first.subscribe_to_events();
@@ -123,6 +130,9 @@ async fn members_are_added_and_removed<S: Runtime>() {
     let address = third.local_addr().expect("it listens");
     let mut removed = connect_as_third(&test_cluster, seed, &hello_and_message(address));
     assert!(removed.is_disconnected());
+    // A message before the admission ends the connection of any node. A hello alone does not.
+    let mut removed = connect_as_third(&test_cluster, seed, &End::new(3, address).sent());
+    assert!(removed.is_disconnected());
     deliver(&first, &first, "the host received nothing before").await;
 
     let added = with_timeout(&runtime, "the addition", first.add_node(node, address)).await;
@@ -186,7 +196,9 @@ async fn promotion_of_a_learner_is_no_change_of_the_leader<S: Runtime>() {
 async fn messages_of_a_node_that_has_not_joined_are_rejected<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let first = test_cluster.started::<S>(1, 1).await;
+    let builder = test_cluster.node::<S>(1, 1).configure(patient);
+    let first = builder.build().await.expect("a node");
+    first.start().await.expect("it starts");
     let term = wait_for_status(&first, |status| status.leader.map(|_| status.term)).await;
     let address = first.local_addr().expect("it listens");
     let append = raft::Message::Append(raft::Append {

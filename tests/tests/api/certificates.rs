@@ -103,7 +103,8 @@ async fn authorities_are_replaced_without_downtime<S: Runtime>() {
     two.send("new certificates").await.expect("still connected");
     // The connection uses the old certificates. It closes when their authority is no longer
     // trusted, and the next connection uses the new ones.
-    reload(&new_certs, &[other]);
+    let reason = refused(&two.a, || reload(&new_certs, &[other])).await;
+    assert_eq!(reason, PeerRefusal::UnknownAuthority);
     two.send("the old authority is gone")
         .await
         .expect("connected again");

@@ -2,6 +2,7 @@
 //! survive the loss of a node.
 
 use std::assert_matches;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_lite::future::poll_once;
@@ -141,25 +142,30 @@ async fn one_of_three_concurrent_compare_and_sets_wins() {
     }
 }
 
+/// Reads a register that does not exist, again and again until `is_over` is set.
+async fn read_until(manager: &Tokio, is_over: &AtomicBool) {
+    while !is_over.load(Ordering::SeqCst) {
+        assert_eq!(manager.read_latest("unwritten").await, Ok(None));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn linearizable_read_of_a_register_outlasts_leadership_transfers() {
     let directory = tempfile::tempdir().expect("a directory");
     let (runtime, cluster) = (TokioRuntime::default(), TestCluster::new(directory.path()));
     let all = three(&cluster).await;
-    let reads = async |manager: &Tokio| loop {
-        assert_eq!(manager.read_latest("unwritten").await, Ok(None));
-    };
+    let is_over = AtomicBool::new(false);
+    let [first, second, third] = all.each_ref().map(|it| read_until(it, &is_over));
     let transfers = async {
         let mut done = 0;
         while done < 5 {
             let leader = usize::try_from(leader(&all[0]).await.0).expect("a small number");
             done += u32::from(all[leader - 1].transfer_leadership(None).await.is_ok());
         }
+        is_over.store(true, Ordering::SeqCst);
     };
-    tokio::select! {
-        _ = async { tokio::join!(reads(&all[0]), reads(&all[1]), reads(&all[2])) } => {}
-        () = with_timeout(&runtime, "the transfers", transfers) => {}
-    }
+    let joined = async { tokio::join!(first, second, third, transfers) };
+    with_timeout(&runtime, "the transfers and the reads", joined).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

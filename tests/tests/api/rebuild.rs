@@ -85,6 +85,7 @@ async fn voter_with_a_damaged_log_refuses_to_start_and_votes_again_once_rebuilt(
         members(node, 3).await;
     }
     write(&one, 100).await;
+    let old_boot = three.me().boot;
     three.shutdown().await;
     drop(three);
 
@@ -105,7 +106,7 @@ async fn voter_with_a_damaged_log_refuses_to_start_and_votes_again_once_rebuilt(
     let kept = fs::read(quarantine.join(segment.file_name().expect("a name")));
     assert_eq!(kept.expect("it is kept"), bytes);
     let three = started(&test_cluster, 3, Some(&one)).await;
-    assert!(three.me().boot > 1_000_000, "above every boot before");
+    assert!(three.me().boot > old_boot, "above every boot before");
     wait_for_vote(&three).await;
     assert_eq!(leader(&three).await, leader(&one).await);
 

@@ -390,7 +390,7 @@ async fn silent_connection_is_closed_after_half_a_frame() {
     let bytes = hello_and(7, (250, Payload::copy_from(b"never complete")));
     let mut events = protected_node.node.subscribe_to_events();
     let address = protected_node.address;
-    let _stays_open = tokio::task::spawn_blocking(move || {
+    let sending = tokio::task::spawn_blocking(move || {
         let mut untrusted_client =
             UntrustedClient::connect(address, Some(&certificates)).expect("a valid certificate");
         untrusted_client
@@ -398,10 +398,13 @@ async fn silent_connection_is_closed_after_half_a_frame() {
             .expect("it listens");
         untrusted_client
     });
+    let _stays_open = sending.await.expect("no panic");
     event::<TokioRuntime, _>(&mut events, "its end", |event| {
         matches!(event, ClusterEvent::Disconnected { peer } if peer.node == NodeId(7)).then_some(())
     })
     .await;
+    // A refusal is counted before the end of its connection is reported.
+    assert_eq!(protected_node.node.get_all_metrics().connections_refused, 0);
     let barrier = protected_node.node.propose(Command::Barrier).await;
     let barrier = barrier.expect("the node keeps running");
     barrier.outcome.expect("it is done");

@@ -653,12 +653,18 @@ async fn recording_is_complete_when_the_halt_is_reported() {
     assert_matches!(proposed, Err(Error::Halted { .. }));
     let is_halt = |it| matches!(it, ClusterEvent::Halted { .. }).then_some(());
     event::<TokioRuntime, _>(&mut events, "the halt", is_halt).await;
-    // On a slow disk, the node stops waiting for the recorder after this time.
-    if began.elapsed() < Duration::from_millis(200) {
+    let tail = || {
         let files = recordings(directory.path()).expect("readable");
         let replayed = replay_file(&files[0], |_, _, _, _| {}).expect("a recording");
-        assert_eq!(replayed.tail, Tail::Ended(End::Halted));
+        replayed.tail
+    };
+    // On a slow disk, the node stops waiting for the recorder after this time.
+    if began.elapsed() < Duration::from_millis(200) {
+        assert_eq!(tail(), Tail::Ended(End::Halted));
     }
+    // It also waits that long if it never ends the recording.
+    node.shutdown().await;
+    assert_eq!(tail(), Tail::Ended(End::Halted));
 }
 
 #[tokio::test(flavor = "multi_thread")]

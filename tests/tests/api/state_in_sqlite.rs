@@ -278,7 +278,8 @@ async fn state_that_is_ahead_of_the_log_gets_into_no_snapshot() {
     let (manager, _, mut events) = start(1024, "foreign.db").await;
     let halted = events
         .find(|it| matches!(it, Ok(it) if matches!(it.event, ClusterEvent::StateHalted { .. })));
-    with_timeout(&TokioRuntime::default(), "halt", halted).await;
+    let halted = with_timeout(&TokioRuntime::default(), "halt", halted).await;
+    assert!(halted.is_some(), "the node stopped before the state halted");
     manager.shutdown().await;
 
     let (_manager, database, _) = start(1024, "empty.db").await;
