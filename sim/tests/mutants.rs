@@ -145,6 +145,32 @@ fn plan_with_transactions_is_cut_off_after_its_violation() {
     assert!(end.ms() < 30_000, "{end}");
 }
 
+/// Each plan has a harmless event that once turned its checker off.
+#[test]
+fn exemptions_of_the_checkers_are_no_wider_than_their_reasons() {
+    let mend = "at 3s isolate n3\nat 3001ms mend n1 n2\nheal at 55s";
+    assert_caught("commit-waits-for-all", "core_goes_on", mend);
+    for end in [
+        "ask n1 end-drain ; ask n2 end-drain",
+        "crash n1 n2, restart after 10ms",
+    ] {
+        let text = format!(
+            "at 1s ask n1 drain ; ask n2 drain\nat 3s {end}\nat 5s disk n3 error\nheal at 10s"
+        );
+        assert_caught("commit-waits-for-all", "progress", &text);
+    }
+    for event in [
+        "at 5s hostile client of n2 for 1ms",
+        "network n1 <-> n2 latency 5ms",
+    ] {
+        let text = format!("nodes 5\nvoters 3\nreaders 3\n{event}\nheal at 10s\nend at 70s");
+        assert_caught("read-index-is-lost", "services_recover", &text);
+    }
+    let jump = "config control.role_lease 15s\nat 2s clock leader jump 1ms\nat 10s isolate n2\n\
+                heal at 25s";
+    assert_caught("exclusive-role-hurries", "exclusive_roles_wait", jump);
+}
+
 #[test]
 fn majority_that_waits_for_an_isolated_node_is_caught() {
     let text = r#"

@@ -1,26 +1,28 @@
 //! Placement: an exclusive role moves only once the previous holder's lease has expired.
 
+use std::time::Duration;
+
 use quorate_core::id::{Peer, RoleName};
 use quorate_core::time::Time;
 
 use super::Verdict;
 
-/// For this long after a leader's clock jumps, it may end a lease early, so the check is skipped.
+/// For this long after a leader's clock jumps, it may end a lease early by as much.
 const JUMP_NS: u64 = 30_000_000_000;
 
 /// A node that believes it holds the role, the end of its lease, and its current clock.
 pub type Belief = (Peer, Option<Time>, Time);
 
-/// When a leader's clock last jumped.
+/// The jumps of the leaders' clocks: when, and how far.
 #[derive(Clone, Debug, Default)]
 pub struct Checker {
-    jumped: Option<u64>,
+    jumps: Vec<(u64, u64)>,
 }
 
 impl Checker {
     /// The clock of a leader jumps ahead.
-    pub fn jumped(&mut self, now: u64) {
-        self.jumped = Some(now);
+    pub fn jumped(&mut self, now: u64, ahead_ns: u64) {
+        self.jumps.push((now, ahead_ns));
     }
 
     /// An exclusive role was granted.
@@ -28,11 +30,9 @@ impl Checker {
     /// # Errors
     /// Another node's lease on it has not expired.
     pub fn granted(&self, now: u64, role: &RoleName, to: Peer, beliefs: &[Belief]) -> Verdict {
-        let is_recent = |at| now.saturating_sub(at) < JUMP_NS;
-        if self.jumped.is_some_and(is_recent) {
-            return Ok(());
-        }
-        let acts = |belief: &&Belief| belief.0 != to && belief.1.is_some_and(|end| belief.2 < end);
+        let recent = self.jumps.iter().filter(|(at, _)| now - at < JUMP_NS);
+        let early = Duration::from_nanos(recent.map(|(_, ahead_ns)| ahead_ns).sum());
+        let acts = |(peer, end, clock): &&Belief| *peer != to && Some(*clock + early) < *end;
         match beliefs.iter().find(acts) {
             None => Ok(()),
             Some((other, ..)) => Err(format!(
@@ -63,7 +63,8 @@ mod tests {
         );
         assert_eq!(granted(&checker, &[until(2, 9)]), Ok(()));
         assert!(granted(&checker, &[until(1, 6)]).is_err());
-        checker.jumped(8);
+        checker.jumped(8, 1);
         assert_eq!(granted(&checker, &[until(1, 6)]), Ok(()));
+        assert!(granted(&checker, &[until(1, 7)]).is_err());
     }
 }

@@ -82,7 +82,7 @@ pub mod transfers_agree;
 pub mod views_add_up;
 pub mod witnesses_transfer_leadership;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_core::control::demotion_request;
 use quorate_core::durable::Durable;
@@ -169,8 +169,8 @@ pub struct Checkers {
     pub slow_reader_alone: slow_reader_alone::Checker,
     pub transfers_agree: transfers_agree::Checker,
     pub sessions_go_on: sessions_go_on::Checker,
-    /// The nodes that were asked to drain.
-    pub drained: BTreeSet<NodeId>,
+    /// The running nodes that were asked to drain, and whether the drain may still be in force.
+    drains: BTreeMap<NodeId, bool>,
 }
 
 impl Checkers {
@@ -187,13 +187,29 @@ impl Checkers {
         self.beliefs_rise.started(node);
         self.state_is_owned.started(node);
         self.crash_is_noticed.started(node);
+        self.drains.remove(&node);
     }
 
     /// A node is asked to drain. It may hold no role from now on, so no progress may depend on it.
     pub fn drains(&mut self, node: NodeId) {
-        self.drained.insert(node);
+        self.drains.insert(node, true);
         self.core_goes_on.core.ended(node);
         self.progress.core.ended(node);
+    }
+
+    /// The begin or the end of a running node's drain is committed, not always in the order asked.
+    pub fn drain_committed(&mut self, node: NodeId, begins: bool) {
+        match self.drains.get_mut(&node) {
+            Some(_) if begins => self.drains(node),
+            Some(is_draining) => *is_draining = false,
+            None => {}
+        }
+    }
+
+    /// Whether a node was asked to drain, and that drain has not ended.
+    #[must_use]
+    pub fn is_draining(&self, node: NodeId) -> bool {
+        self.drains.get(&node) == Some(&true)
     }
 
     /// A plan pauses placement, so a failover may take that much longer.

@@ -13,6 +13,8 @@ use super::Verdict;
 const BOUND_NS: u64 = 10_000_000_000;
 /// A service that is seldom used must also fail this many times in a row.
 const ATTEMPTS_MIN: u32 = 5;
+/// The same for commits. The participants refuse about a fifth of all transactions.
+const COMMIT_ATTEMPTS_MIN: u32 = 20;
 
 /// Something that clients use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +23,8 @@ pub enum Service {
     Reads(NodeId),
     /// The transactions that a node coordinates. A participant's refusal counts as a success.
     Transactions(NodeId),
+    /// The same transactions, but only a commit counts.
+    Commits(NodeId),
     /// Opening or resuming the session of a client, on any node.
     Resumes(usize),
     /// Saving that session.
@@ -32,6 +36,7 @@ impl fmt::Display for Service {
         match self {
             Service::Reads(node) => write!(f, "reads through {node}"),
             Service::Transactions(node) => write!(f, "transactions of {node}"),
+            Service::Commits(node) => write!(f, "commits of {node}"),
             Service::Resumes(client) => write!(f, "opens or resumes of client {client}'s session"),
             Service::Saves(client) => write!(f, "saves of client {client}'s session"),
         }
@@ -68,8 +73,12 @@ impl Checker {
         }
         let (count, since) = self.attempts.entry(service).or_insert((0, now));
         let (failed, waited) = (std::mem::replace(count, *count + 1), now - *since);
+        let least = match matches!(service, Service::Commits(_)) {
+            true => COMMIT_ATTEMPTS_MIN,
+            false => ATTEMPTS_MIN,
+        };
         must!(
-            failed < ATTEMPTS_MIN || waited <= BOUND_NS + self.extra_ns,
+            failed < least || waited <= BOUND_NS + self.extra_ns,
             "{failed} {service} in a row have not succeeded, in {} ms without a fault",
             waited / 1_000_000
         )
@@ -103,5 +112,8 @@ mod tests {
         checker.set_settled(false);
         checker.set_settled(true);
         assert_eq!(fail(&mut checker, 9, 9 * BOUND_NS), Ok(()));
+        let mut commit = |at: u64| checker.attempt(Service::Commits(NodeId(1)), at * BOUND_NS);
+        assert_eq!((0..20).try_for_each(&mut commit), Ok(()));
+        assert!(commit(20).is_err());
     }
 }

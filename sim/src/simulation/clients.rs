@@ -308,7 +308,12 @@ impl Simulation {
         }
         self.totals.stale_refused += 1;
         self.marks.hit(Mark::StaleEpochRefused);
-        self.checkers.core_goes_on.decided(asked.begun);
+        self.on_decided(asked.begun);
+    }
+
+    fn on_decided(&mut self, begun: u64) {
+        let next = self.now + 2 * self.plan.workload.interval.ns();
+        self.checkers.core_goes_on.decided(begun, next);
         self.checkers.hostile_peer.decided(self.now);
     }
 
@@ -316,8 +321,7 @@ impl Simulation {
         let (client, request, begun) = (asked.id, asked.request, asked.begun);
         verify!(self: acknowledged_survive.acknowledged(client, request, index));
         verify!(self: no_stale_epoch_write.acknowledged(index, client, request));
-        self.checkers.core_goes_on.decided(begun);
-        self.checkers.hostile_peer.decided(self.now);
+        self.on_decided(begun);
         if let Some(heal) = self.plan.heal.filter(|heal| begun >= heal.ns()) {
             let (by, since) = (self.hosts[host].id, self.now - heal.ns());
             self.checkers.progress.acknowledged(by, since);

@@ -184,7 +184,8 @@ impl Simulation {
             is_promoted || is_initial(host) && initial as u64 == self.plan.voters
         });
         let nodes = ready.iter().chain(new_voters).map(|(host, _)| host.id);
-        let without_roles = &self.witnesses() | &self.checkers.drained;
+        let mut without_roles = self.witnesses();
+        without_roles.extend(nodes.clone().filter(|it| self.checkers.is_draining(*it)));
         let mut core = LivenessCore::of(nodes.collect()).with_witnesses(without_roles);
         for (host, raft) in &ready {
             core.observe_voters(host.id, raft.voters());

@@ -13,7 +13,6 @@ use quorate_core::wire::Message;
 
 use super::Simulation;
 use super::host::Host;
-use super::hostile::INVENTED_DETECTED_NS;
 use crate::checkers::state_is_owned;
 use crate::marks::Mark;
 
@@ -52,7 +51,7 @@ impl Simulation {
     }
 
     /// When the faults heal, or else when the run ends.
-    fn heal_ns(&self) -> u64 {
+    pub(super) fn heal_ns(&self) -> u64 {
         self.plan.heal.unwrap_or(self.plan.end).ns()
     }
 
@@ -176,7 +175,7 @@ impl Simulation {
 
     fn check_state(&mut self, index: usize) -> Option<()> {
         // Forged state about a node persists until that node learns of it.
-        if self.had_hostile_peer && self.now < self.heal_ns() + INVENTED_DETECTED_NS {
+        if self.may_be_misled() {
             return None;
         }
         let nodes = self.hosts.len();

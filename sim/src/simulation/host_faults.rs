@@ -75,7 +75,7 @@ impl Simulation {
             process.clock.jump(now, ahead_ns);
             // Only a leader waits for the lease of another node.
             if process.led_term().is_some() {
-                self.checkers.exclusive_roles_wait.jumped(now);
+                self.checkers.exclusive_roles_wait.jumped(now, ahead_ns);
             }
         }
         self.checkers.suspects_may_refute.jumps(now);

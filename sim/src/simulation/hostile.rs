@@ -87,6 +87,11 @@ pub fn attacks() -> impl Iterator<Item = &'static str> {
 }
 
 impl Simulation {
+    /// Whether the cluster may still believe what a hostile peer has forged.
+    pub(super) fn may_be_misled(&self) -> bool {
+        self.had_hostile_peer && self.now < self.heal_ns() + INVENTED_DETECTED_NS
+    }
+
     /// Makes a node hostile, or attaches a hostile client to it.
     pub(super) fn become_hostile(&mut self, host: usize, kind: Hostile, fault: usize) {
         let number = host as u64;

@@ -27,7 +27,7 @@ use crate::checkers::slow_reader_alone::SETTLED_NS;
 use crate::checkers::{Channel, Checkers, Direction, Verdict, link_memory_bounded};
 use crate::engine::ProcessDue;
 use crate::marks::{Mark, Marks};
-use crate::plan::Senders;
+use crate::plan::{Change, Senders};
 use crate::sends::{self, Choice, Kind};
 use crate::trace::Trace;
 
@@ -391,9 +391,16 @@ impl Simulation {
     /// Whether all links are fast when there is no fault.
     pub(super) fn is_network_fast(&self) -> bool {
         let network = &self.plan.network;
-        self.plan.link_profiles.is_empty()
-            && network.bandwidth == 0
-            && network.latency_max.ns() <= LATENCY_NS_MAX
+        let is_fast = |change: &Change| {
+            let rest = Change {
+                latency: None,
+                ..*change
+            };
+            rest == Change::default() && network.with(change).latency_max.ns() <= LATENCY_NS_MAX
+        };
+        network.bandwidth == 0
+            && is_fast(&Change::default())
+            && self.plan.link_profiles.iter().all(|it| is_fast(&it.1))
     }
 
     /// Whether the other host is slow to read what this one sends of a class.

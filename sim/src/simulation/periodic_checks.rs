@@ -119,7 +119,7 @@ impl Simulation {
             let to = Host::index_of(*node);
             let follows = runs(to).is_some_and(|it| it.follows(witness, term));
             let holds = self.checkers.durable_state.holds(*node, commit);
-            let may_lead = !witnesses.contains(node) && !self.checkers.drained.contains(node);
+            let may_lead = !witnesses.contains(node) && !self.checkers.is_draining(*node);
             follows && self.network.connects(from, to) && holds && may_lead
         };
         leader.voters.iter().filter(could).collect()
@@ -212,7 +212,9 @@ impl Simulation {
             self.verify("membership_converges", agree);
         }
         if self.now.is_multiple_of(GOSSIP_INTERVAL_NS) {
-            let stable = outlier.is_none().then(|| self.placement_work()).flatten();
+            let is_honest = !self.may_be_misled() && (is_final || !self.had_hostile_peer);
+            let stable = (outlier.is_none() && is_honest).then(|| self.placement_work());
+            let stable = stable.flatten();
             let Quality { delay, spike, .. } = self.plan.network;
             let is_fast = self.is_network_fast() && [delay, spike] == [Span::ZERO; 2];
             let is_settled = is_final && is_fast && stable == Some(None);
@@ -221,8 +223,8 @@ impl Simulation {
         }
     }
 
-    /// The unfinished placement work; `Some(None)` if there is none. `None` unless a quorum of
-    /// honest nodes runs and all follow the log.
+    /// The unfinished placement work; `Some(None)` if there is none. `None` unless a quorum
+    /// runs and all follow the log.
     fn placement_work(&mut self) -> Option<Option<placement_settles::Work>> {
         let leader = self.hosts[self.leader()?].view()?;
         let running: Vec<_> = self.hosts.iter().filter_map(Host::view).collect();
@@ -232,7 +234,7 @@ impl Simulation {
         // A drain or a restart after the heal ends the core of `progress`.
         let has_quorum = self.checkers.progress.core.has_quorum()
             || self.core_of(0..self.hosts.len()).has_quorum();
-        let can_settle = has_quorum && !self.had_hostile_peer && running.iter().all(follows);
+        let can_settle = has_quorum && running.iter().all(follows);
         can_settle.then(|| placement_settles::work_left(&leader, &running))
     }
 

@@ -262,8 +262,17 @@ impl Simulation {
             self.checkers.roles_stay.gone(*peer);
             return verify!(self: restarts_take_turns.turn(*plan, *peer));
         }
-        if let Command::Placement(PlacementCommand::Drain { peer }) = command {
-            return self.checkers.roles_stay.gone(*peer);
+        if let Command::Placement(command) = command
+            && let PlacementCommand::Drain { peer } | PlacementCommand::EndDrain { peer } = command
+        {
+            let begins = matches!(command, PlacementCommand::Drain { .. });
+            if begins {
+                self.checkers.roles_stay.gone(*peer);
+            }
+            if self.is_running(*peer) {
+                self.checkers.drain_committed(peer.node, begins);
+            }
+            return;
         }
         let Some((role, after)) = moved_role(command).zip(after) else {
             return;

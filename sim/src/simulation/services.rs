@@ -470,8 +470,9 @@ impl Simulation {
             ticket: Ticket(transfer),
             operations: operations.collect(),
         };
-        let service = Service::Transactions(self.hosts[index].id);
-        verify!(self: services_recover.attempt(service, self.now));
+        let id = self.hosts[index].id;
+        verify!(self: services_recover.attempt(Service::Transactions(id), self.now));
+        verify!(self: services_recover.attempt(Service::Commits(id), self.now));
         self.step_transactions(index, begin);
     }
 
@@ -538,7 +539,11 @@ impl Simulation {
             Outcome::Unknown | Outcome::Busy => return,
         }
         let commits = matches!(outcome, Outcome::Committed);
-        self.services.transactions_committed += u64::from(commits);
+        if commits {
+            self.services.transactions_committed += 1;
+            let service = Service::Commits(self.hosts[index].id);
+            self.checkers.services_recover.succeeded(service);
+        }
         verify!(self: transfers_agree.replied(transfer, commits));
     }
 
