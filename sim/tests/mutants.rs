@@ -148,16 +148,19 @@ fn plan_with_transactions_is_cut_off_after_its_violation() {
 /// Each plan has a harmless event that once turned its checker off.
 #[test]
 fn exemptions_of_the_checkers_are_no_wider_than_their_reasons() {
-    let mend = "at 3s isolate n3\nat 3001ms mend n1 n2\nheal at 55s";
-    assert_caught("commit-waits-for-all", "core_goes_on", mend);
+    for event in ["", "at 3s ask n1 drain"] {
+        let text = format!("nodes 3\nat 3s isolate n3\n{event}\nat 3001ms mend n1 n2\nheal at 55s");
+        assert_caught("commit-waits-for-all", "core_goes_on", &text);
+    }
     for end in [
         "ask n1 end-drain ; ask n2 end-drain",
         "crash n1 n2, restart after 10ms",
     ] {
         let text = format!(
-            "at 1s ask n1 drain ; ask n2 drain\nat 3s {end}\nat 5s disk n3 error\nheal at 10s"
+            "nodes 3\nat 1s ask n1 drain ; ask n2 drain\nat 3s {end}\nat 5s disk n3 error\n\
+             heal at 10s"
         );
-        assert_caught("commit-waits-for-all", "progress", &text);
+        assert_caught("commit-waits-for-all", "placement_settles", &text);
     }
     for event in [
         "at 5s hostile client of n2 for 1ms",
@@ -166,8 +169,8 @@ fn exemptions_of_the_checkers_are_no_wider_than_their_reasons() {
         let text = format!("nodes 5\nvoters 3\nreaders 3\n{event}\nheal at 10s\nend at 70s");
         assert_caught("read-index-is-lost", "services_recover", &text);
     }
-    let jump = "config control.role_lease 15s\nat 2s clock leader jump 1ms\nat 10s isolate n2\n\
-                heal at 25s";
+    let jump = "nodes 3\nconfig control.role_lease 15s\nat 2s clock leader jump 1ms\n\
+                at 10s isolate n2\nheal at 25s";
     assert_caught("exclusive-role-hurries", "exclusive_roles_wait", jump);
 }
 

@@ -34,6 +34,16 @@ fn twenty_seeds_hold_every_property_twice_with_the_same_trace() {
     }
 }
 
+/// The only client picks a node of the core in two of seven attempts.
+#[test]
+fn client_that_seldom_finds_the_mended_majority_raises_no_alarm() {
+    let text = "nodes 7\nvoters 3\nconfig voter_management.target 0\nclients 1\nzombies 0\n\
+                readers none\nat 3s crash n3 n4 n5 n6 n7\nat 3s partition n1 n2 | rest\n\
+                at 4s mend n1 n2\nat 8s restart all\nend at 300s";
+    let plan = Plan::from_text("seldom", text).expect("a plan");
+    assert_eq!(des::run(&plan, Options::default()).violation, None);
+}
+
 /// Where the pause between keep-alives grows, sending a message can bring the next one forward.
 #[test]
 fn quiet_cluster_closes_no_connection_as_idle() {

@@ -53,6 +53,12 @@ impl LivenessCore {
         }
     }
 
+    /// Whether a node belongs to the core.
+    #[must_use]
+    pub fn contains(&self, node: NodeId) -> bool {
+        self.nodes.contains(&node)
+    }
+
     /// The number of nodes in the core.
     #[must_use]
     pub fn size(&self) -> usize {

@@ -197,11 +197,11 @@ impl Checkers {
         self.progress.core.ended(node);
     }
 
-    /// The begin or the end of a running node's drain is committed, not always in the order asked.
+    /// The start or the end of a running node's drain is committed, not always in the order asked.
     pub fn drain_committed(&mut self, node: NodeId, begins: bool) {
         match self.drains.get_mut(&node) {
-            Some(_) if begins => self.drains(node),
-            Some(is_draining) => *is_draining = false,
+            Some(false) if begins => self.drains(node),
+            Some(is_draining) => *is_draining = begins,
             None => {}
         }
     }

@@ -13,7 +13,7 @@ use super::Verdict;
 const BOUND_NS: u64 = 10_000_000_000;
 /// A service that is seldom used must also fail this many times in a row.
 const ATTEMPTS_MIN: u32 = 5;
-/// The same for commits. The participants refuse about a fifth of all transactions.
+/// Commits must fail more often: the participants refuse about a fifth of all transactions.
 const COMMIT_ATTEMPTS_MIN: u32 = 20;
 
 /// Something that clients use.

@@ -198,6 +198,7 @@ impl Simulation {
         if let Some(&host) = live.get(self.clients.random.index(live.len())) {
             let epoch = self.epoch_seen_by(host);
             if let Some((ticket, command)) = self.clients.ask(client, epoch, self.now) {
+                verify!(self: core_goes_on.attempt(self.hosts[host].id, self.now));
                 let command = self.for_host_state(command);
                 self.command(host, ticket, command);
             }
@@ -308,12 +309,7 @@ impl Simulation {
         }
         self.totals.stale_refused += 1;
         self.marks.hit(Mark::StaleEpochRefused);
-        self.on_decided(asked.begun);
-    }
-
-    fn on_decided(&mut self, begun: u64) {
-        let next = self.now + 2 * self.plan.workload.interval.ns();
-        self.checkers.core_goes_on.decided(begun, next);
+        self.checkers.core_goes_on.decided(asked.begun);
         self.checkers.hostile_peer.decided(self.now);
     }
 
@@ -321,7 +317,8 @@ impl Simulation {
         let (client, request, begun) = (asked.id, asked.request, asked.begun);
         verify!(self: acknowledged_survive.acknowledged(client, request, index));
         verify!(self: no_stale_epoch_write.acknowledged(index, client, request));
-        self.on_decided(begun);
+        self.checkers.core_goes_on.decided(begun);
+        self.checkers.hostile_peer.decided(self.now);
         if let Some(heal) = self.plan.heal.filter(|heal| begun >= heal.ns()) {
             let (by, since) = (self.hosts[host].id, self.now - heal.ns());
             self.checkers.progress.acknowledged(by, since);
