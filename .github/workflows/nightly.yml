@@ -13,6 +13,7 @@ jobs:
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v7
+      - run: rustup component add clippy
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/nightly
       - if: failure()
