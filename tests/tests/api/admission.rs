@@ -45,7 +45,7 @@ async fn joined<S: Runtime>(
 
 /// Keeps silent connections open for longer than a test waits, so that one ends only if the node
 /// hangs up.
-fn patient(config: &mut Config) {
+fn long_idle_timeout(config: &mut Config) {
     config.transport.idle_timeout = 2 * TIMEOUT;
 }
 
@@ -55,7 +55,7 @@ pub(super) async fn three<S: Runtime>(
 ) -> (Events, [ClusterNetworkManager<S>; 3]) {
     let builder = test_cluster
         .node::<S>(1, 1)
-        .configure(patient)
+        .configure(long_idle_timeout)
         .configure(|config| config.voter_management.target = 0);
     let first = builder.build().await.expect("a node");
     let events = first.subscribe_to_events();
@@ -196,7 +196,7 @@ async fn promotion_of_a_learner_is_no_change_of_the_leader<S: Runtime>() {
 async fn messages_of_a_node_that_has_not_joined_are_rejected<S: Runtime>() {
     let directory = tempfile::tempdir().expect("a directory");
     let test_cluster = TestCluster::new(directory.path());
-    let builder = test_cluster.node::<S>(1, 1).configure(patient);
+    let builder = test_cluster.node::<S>(1, 1).configure(long_idle_timeout);
     let first = builder.build().await.expect("a node");
     first.start().await.expect("it starts");
     let term = wait_for_status(&first, |status| status.leader.map(|_| status.term)).await;
