@@ -144,7 +144,9 @@ fn modules(src: &str) -> BTreeMap<String, String> {
 #[test]
 fn modules_import_only_lower_layers() {
     let mut modules = modules("core/src");
-    modules.remove("lib").expect("the core is there");
+    modules.remove("lib");
+    let seen = modules.len();
+    assert!(seen > 20, "only {seen} files were found");
     for (path, source) in modules {
         let module = path.split("::").next().unwrap_or(&path);
         assert!(layer(module).is_some(), "{module} is in no layer");
@@ -238,7 +240,7 @@ fn files_of_the_runtime_import_each_other_without_cycles() {
 #[test]
 fn no_test_is_ignored() {
     for (path, source) in all_sources() {
-        let ignores = |line: &str| line.trim_start().starts_with("#[ignore");
+        let ignores = |line: &str| line.contains(concat!("#[", "ignore"));
         assert!(!source.lines().any(ignores), "{}", path.display());
     }
 }

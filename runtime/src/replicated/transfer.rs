@@ -703,7 +703,7 @@ async fn fetch_from<S: Runtime>(
             wait(context, voter, part, limit).await
         };
         let next = next.await;
-        // An error ends the download on that thread, too: closing a large file takes long.
+        // An error, too, drops the file on the blocking thread: closing a large one is slow.
         let add = move || {
             let Answer::Part { bytes, sum } = next? else {
                 return Err(io::Error::other("it aborted the transfer"));

@@ -7,7 +7,7 @@ use quorate_core::time::Time;
 
 use super::Verdict;
 
-/// For this long after a leader's clock jumps, it may end a lease early by as much.
+/// For this long after a leader's clock jumps, it may end a lease early by the jump's length.
 const JUMP_NS: u64 = 30_000_000_000;
 
 /// A node that believes it holds the role, the end of its lease, and its current clock.

@@ -197,7 +197,7 @@ impl Checkers {
         self.progress.core.ended(node);
     }
 
-    /// The start or the end of a running node's drain is committed, not always in the order asked.
+    /// A running node's `Drain` or `EndDrain` is committed. The two may commit out of order.
     pub fn drain_committed(&mut self, node: NodeId, begins: bool) {
         match self.drains.get_mut(&node) {
             Some(false) if begins => self.drains(node),

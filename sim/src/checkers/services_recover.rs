@@ -13,7 +13,7 @@ use super::Verdict;
 const BOUND_NS: u64 = 10_000_000_000;
 /// A service that is seldom used must also fail this many times in a row.
 const ATTEMPTS_MIN: u32 = 5;
-/// Commits must fail more often: the participants refuse about a fifth of all transactions.
+/// The minimum for [`Service::Commits`]. Participants refuse about a fifth of all transactions.
 const COMMIT_ATTEMPTS_MIN: u32 = 20;
 
 /// Something that clients use.

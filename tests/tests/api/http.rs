@@ -202,7 +202,7 @@ async fn slow_clients_do_not_block_the_endpoints<S: Runtime>() {
     let node = node.expect("a node");
     node.start().await.expect("it starts");
     let at = node.http_addr().expect("it has one");
-    leader(&node).await;
+    let term = wait_for_status(&node, |status| status.leader.map(|_| status.term)).await;
     let mut slow = VecDeque::new();
     for _ in 0..10_000 {
         let mut stream = TcpStream::connect(at).expect("it accepts");
@@ -217,6 +217,8 @@ async fn slow_clients_do_not_block_the_endpoints<S: Runtime>() {
     let endless = format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(16 * 1024));
     let refused = exchange::<S>(at, endless.into_bytes()).await;
     assert!(refused.starts_with("HTTP/1.1 431 "), "{refused}");
+    let unmoved = wait_for_status(&node, |status| status.leader.map(|_| status.term)).await;
+    assert_eq!(unmoved, term, "the cluster has noticed nothing");
     let barrier = node.propose(Command::Barrier).await;
     let barrier = barrier.expect("the node still commits");
     barrier.outcome.expect("it is done");

@@ -662,7 +662,7 @@ async fn recording_is_complete_when_the_halt_is_reported() {
     if began.elapsed() < Duration::from_millis(200) {
         assert_eq!(tail(), Tail::Ended(End::Halted));
     }
-    // It also waits that long if it never ends the recording.
+    // A node that never ends its recording takes that long as well, so check in any case.
     node.shutdown().await;
     assert_eq!(tail(), Tail::Ended(End::Halted));
 }
